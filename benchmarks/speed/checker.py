@@ -84,11 +84,15 @@ def history(sort: Sort, operations: int, seed: int) -> Iterator[Event]:
             value, revision = str(argument["value"]), revision + 1
         shown = {"mod_revision": revision} if sort.revisions and value is not None else {}
         seen = {"value": value, **shown}
-        told = seen if f == "get" else shown
+        result = seen if f == "get" else shown
         if f == "cas":
-            told = {"succeeded": True, **shown} if swaps else {"succeeded": False, "current": seen}
+            result = (
+                {"succeeded": True, **shown} if swaps else {"succeeded": False, "current": seen}
+            )
         lost = chance.random() < sort.unknown
-        recorder.record(process, "info" if lost else "ok", f, key="k", value=None if lost else told)
+        recorder.record(
+            process, "info" if lost else "ok", f, key="k", value=None if lost else result
+        )
     return _falsified(recorder.events) if sort.stale else iter(recorder.events)
 
 

@@ -44,7 +44,7 @@ OVERHEAD_SECONDS = 120.0
 """Extra time that each run gets for startup, fault removal, final reads and checking."""
 SHUTDOWN_SECONDS = 60.0
 """Time that a run gets after SIGTERM to remove its faults, check its history and exit."""
-LOOK_SECONDS = 0.2
+POLL_SECONDS = 0.2
 STORM_EVERY = 4
 """Every fourth run lets faults overlap freely. The other runs disable one node at a time."""
 
@@ -163,10 +163,10 @@ def _run(settings: HistorySettings, directory: Path, stop: threading.Event) -> M
         left_s = settings.seconds + OVERHEAD_SECONDS
         while True:
             try:
-                out, errors = process.communicate(timeout=LOOK_SECONDS)
+                out, errors = process.communicate(timeout=POLL_SECONDS)
                 break
             except subprocess.TimeoutExpired:
-                left_s -= LOOK_SECONDS
+                left_s -= POLL_SECONDS
                 if stop.is_set() or left_s < 0:
                     _end(process)
                     raise StoppedError(f"seed {settings.seed} was stopped") from None

@@ -158,17 +158,17 @@ def signals_noted() -> Iterator[threading.Event]:
 
     Outside the main thread the event is never set, because Python cannot install handlers there.
     """
-    told_to_stop = threading.Event()
+    stopping = threading.Event()
     if threading.current_thread() is not threading.main_thread():
-        yield told_to_stop
+        yield stopping
         return
 
     def stop(_number: int, _frame: FrameType | None) -> None:
-        told_to_stop.set()
+        stopping.set()
 
     before = {number: signal.signal(number, stop) for number in STOPPING}
     try:
-        yield told_to_stop
+        yield stopping
     finally:
         for number, earlier in before.items():
             signal.signal(number, earlier)
@@ -202,19 +202,19 @@ class ProcessReaper:
 
     def watch(self, pid: int) -> None:
         """Register a child process to be killed if this process dies."""
-        self._tell(str(pid))
+        self._send_line(str(pid))
 
     def watch_folder(self, folder: Path) -> None:
         """Register a directory to be deleted if this process dies."""
-        self._tell(str(folder.absolute()))
+        self._send_line(str(folder.absolute()))
 
     def close(self) -> None:
         """Stop the cleanup process after a normal shutdown, without deleting any directories."""
-        self._tell(CLOSED)
+        self._send_line(CLOSED)
         if self._process is not None:
             self._process.communicate()
 
-    def _tell(self, line: str) -> None:
+    def _send_line(self, line: str) -> None:
         if self._process is not None and self._process.stdin is not None:
             with contextlib.suppress(BrokenPipeError):  # the cleanup helper was killed
                 print(line, file=self._process.stdin, flush=True)

@@ -74,7 +74,7 @@ def _arguments(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument(
         "--nodes", type=int, choices=(3, 5, 7), default=3, help="number of nodes (default: 3)"
     )
-    _add_what_happens(parser)
+    _add_workload_options(parser)
     parser.add_argument(
         "--jobs", type=_jobs, default=1, metavar="N", help="number of worker processes (default: 1)"
     )
@@ -128,7 +128,7 @@ def _add_modes(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _add_what_happens(parser: argparse.ArgumentParser) -> None:
+def _add_workload_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that replace the default random workload or the default random faults."""
     scenarios = ", ".join(f"{name} ({each.summary})" for name, each in SCENARIOS.items())
     parser.add_argument(
@@ -218,8 +218,8 @@ def _campaign(options: argparse.Namespace) -> int:
     done: list[Run] = []
     with closing(shown(runs, len(seeds), "seeds")) as following:
         for run in following:
-            told = run.violations or (options.trace and not done)
-            done.append(run if told else run.without_details())
+            needs_details = run.violations or (options.trace and not done)
+            done.append(run if needs_details else run.without_details())
             if options.mutant and run.violations:
                 break
     figures = report.figures(done, time.perf_counter() - begun, options.jobs)
@@ -276,8 +276,8 @@ def _replay(options: argparse.Namespace) -> int:
     same, exact = failure_file.same_code(failure), failure_file.repeats(failure, runs)
     kinds = [violation.kind for violation in runs[-1].violations]
     if options.json:
-        told = {"seed": failure.seed, "violations": kinds, "same_code": same, "exact": exact}
-        _out(json.dumps(told) + "\n")
+        summary = {"seed": failure.seed, "violations": kinds, "same_code": same, "exact": exact}
+        _out(json.dumps(summary) + "\n")
     else:
         clients = f", workload {failure.workload}" if failure.workload else ""
         clients += ", liveness" if failure.liveness else ""

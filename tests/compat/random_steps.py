@@ -39,7 +39,7 @@ class RandomSteps:
         pair.compare_events()
         pair.call(RangeRequest(**ALL_KEYS))
 
-    def _chance(self, probability: float) -> bool:
+    def _rng(self, probability: float) -> bool:
         return self._random.random() < probability
 
     def _revision(self) -> int:
@@ -54,7 +54,7 @@ class RandomSteps:
         return {"key": key, "range_end": end}
 
     def _any_span(self) -> dict:
-        if self._chance(0.7):
+        if self._rng(0.7):
             return self._bounded_span()
         key = self._pick(KEYS)
         return self._pick((ALL_KEYS, *({"key": key, "range_end": e} for e in (b"\0", b"job/1"))))
@@ -62,14 +62,14 @@ class RandomSteps:
     def _range(self) -> RangeRequest:
         request = RangeRequest(
             **self._any_span(),
-            **{bound: self._revision() for bound in BOUNDS if self._chance(0.1)},
-            revision=self._revision() if self._chance(0.25) else 0,
+            **{bound: self._revision() for bound in BOUNDS if self._rng(0.1)},
+            revision=self._revision() if self._rng(0.25) else 0,
             limit=self._pick((0, 0, 0, 0, -1, 1, 2, 4)),
-            keys_only=self._chance(0.15),
-            count_only=self._chance(0.1),
-            serializable=self._chance(0.1),
+            keys_only=self._rng(0.15),
+            count_only=self._rng(0.1),
+            serializable=self._rng(0.1),
         )
-        if self._chance(0.5):
+        if self._rng(0.5):
             request.sort_target, request.sort_order = self._pick(range(5)), self._pick(range(3))
         if request.sort_target and not request.sort_order:
             request.limit = 0  # etcd would apply the limit before it sorts
@@ -78,12 +78,12 @@ class RandomSteps:
         return request
 
     def _put(self, key: bytes) -> PutRequest:
-        value = {"ignore_value": True} if self._chance(0.06) else {"value": self._pick(VALUES)}
+        value = {"ignore_value": True} if self._rng(0.06) else {"value": self._pick(VALUES)}
         lease = self._pick((*[{}] * 12, {"ignore_lease": True}, *({"lease": n} for n in LEASES)))
-        return PutRequest(key=key, prev_kv=self._chance(0.5), **value, **lease)
+        return PutRequest(key=key, prev_kv=self._rng(0.5), **value, **lease)
 
     def _delete(self, span: dict) -> DeleteRangeRequest:
-        return DeleteRangeRequest(**span, prev_kv=self._chance(0.5))
+        return DeleteRangeRequest(**span, prev_kv=self._rng(0.5))
 
     def _compare(self) -> Compare:
         target, name, operand = self._pick(
@@ -95,14 +95,14 @@ class RandomSteps:
                 (Compare.LEASE, "lease", self._pick((0, *LEASES))),
             )
         )
-        span = self._any_span() if self._chance(0.3) else {"key": self._pick(KEYS)}
-        given = {} if self._chance(0.05) else {name: operand}
+        span = self._any_span() if self._rng(0.3) else {"key": self._pick(KEYS)}
+        given = {} if self._rng(0.05) else {name: operand}
         return Compare(target=target, result=self._pick(range(4)), **span, **given)
 
     def _transaction(self) -> TxnRequest:
         """Return a transaction that writes no key twice, which etcd does not always detect."""
         put_keys = self._random.sample(KEYS, 3)
-        is_read_only = self._chance(0.2)
+        is_read_only = self._rng(0.2)
 
         def operations(unused, may_nest):
             for kind in self._random.choices("rrrpppddt", k=self._pick(range(5))):
@@ -130,7 +130,7 @@ class RandomSteps:
                 *[lease_pb2.LeaseGrantRequest(ID=lease, TTL=self._pick((1000, 100_000)))] * 3,
                 lease_pb2.LeaseRevokeRequest(ID=lease),
                 lease_pb2.LeaseKeepAliveRequest(ID=lease),
-                lease_pb2.LeaseTimeToLiveRequest(ID=lease, keys=self._chance(0.7)),
+                lease_pb2.LeaseTimeToLiveRequest(ID=lease, keys=self._rng(0.7)),
                 lease_pb2.LeaseLeasesRequest(),
             )
         )
@@ -138,8 +138,8 @@ class RandomSteps:
     def _watch(self) -> None:
         self._pair.watch(
             **self._any_span(),
-            start_revision=self._revision() if self._chance(0.6) else 0,
-            filters=[each for each in (0, 1) if self._chance(0.15)],
-            watch_id=self._random.randrange(1000, 1 << 60) if self._chance(0.2) else 0,
-            **{flag: self._chance(0.4) for flag in ("prev_kv", "progress_notify", "fragment")},
+            start_revision=self._revision() if self._rng(0.6) else 0,
+            filters=[each for each in (0, 1) if self._rng(0.15)],
+            watch_id=self._random.randrange(1000, 1 << 60) if self._rng(0.2) else 0,
+            **{flag: self._rng(0.4) for flag in ("prev_kv", "progress_notify", "fragment")},
         )

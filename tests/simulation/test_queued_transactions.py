@@ -59,7 +59,7 @@ class Load:
         self._tasks[name] = process.begin(run)
 
     async def _call(self, process, kv, runs, *, keys=1, lists=False, lead_s=0.0, work_s=0.005):
-        names = [f"k/{each}" for each in process.chance.sample(range(keys), min(keys, 2))]
+        names = [f"k/{each}" for each in process.rng.sample(range(keys), min(keys, 2))]
         begun, numbers = self.world.now, count()
 
         async def change(t):

@@ -12,8 +12,8 @@ from kvraft_chaos.checkers.store_log import (
     Change,
     TimedCall,
     Write,
+    contradicted_write,
     final_log,
-    not_as_told,
     timed_calls,
     writes,
 )
@@ -236,7 +236,7 @@ def check_counters(events: Iterable[Event], prefix: str) -> Finding:
     log = final_log(calls, prefix)
     if log is None:
         return _without_log(increments)
-    wrong = not_as_told(increments, log)
+    wrong = contradicted_write(increments, log)
     if wrong is not None:
         sentence, write = wrong
         return _invalid(sentence, write.key, write.call)

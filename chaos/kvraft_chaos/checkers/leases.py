@@ -159,13 +159,13 @@ def check_lease_keys(events: Iterable[Event], prefix: str, healed: str) -> Findi
     if wrong is not None:
         return wrong
     leases = _observed(calls)
-    standing, deleted = _ends(log)
+    present, deleted = _ends(log)
     healed_ns = next((call.sent_ns for call in calls if call.key.startswith(healed)), None)
     read = next(it for it in reversed(calls) if (it.f, it.key, it.is_ok) == ("log", prefix, True))
     late = None
     for lease in leases:
         revisions = {deleted[key] for key in lease.written if key in deleted}
-        left = [key for key in lease.written if key in standing]
+        left = [key for key in lease.written if key in present]
         if len(revisions) > 1 or (revisions and left):
             torn = f"was not deleted atomically: revisions {sorted(revisions)}, remaining {left}"
             return _invalid(KEYS, lease, torn, *lease.written.values())
@@ -198,8 +198,8 @@ def _observed(calls: Sequence[TimedCall]) -> list[ObservedLease]:
             leases[call.result["lease_id"]] = ObservedLease(call, [call])
             continue
         if call.f == "get" and call.is_ok and call.key in by_key:
-            looks = by_key[call.key]
-            (looks.gone if call.result["value"] is None else looks.alive).append(call)
+            reads = by_key[call.key]
+            (reads.gone if call.result["value"] is None else reads.alive).append(call)
             continue
         lease = leases.get(call.argument.get("lease_id", 0))
         if lease is None:
@@ -227,15 +227,15 @@ def _renewed(lease: ObservedLease, call: TimedCall) -> None:
 
 def _ends(log: Iterable[Change]) -> tuple[set[str], dict[str, int]]:
     """Return the keys that still exist, and the revision at which each deleted key was deleted."""
-    standing: set[str] = set()
+    present: set[str] = set()
     deleted: dict[str, int] = {}
     for change in log:
         if change.value is None:
             deleted[change.key] = change.revision
-            standing.discard(change.key)
+            present.discard(change.key)
         else:
-            standing.add(change.key)
-    return standing, deleted
+            present.add(change.key)
+    return present, deleted
 
 
 def _invalid(checker: str, lease: ObservedLease, what: str, *calls: TimedCall) -> Finding:

@@ -39,7 +39,7 @@ from kvraft_chaos.history.events import Event, Operation, operations
 # - An operation with an unknown outcome is linearized only if it affects the next operation.
 
 
-LOOK_EVERY = 1_024
+POLL_EVERY = 1_024
 """Number of search steps between checks of the time and memory limits."""
 CONFIGURATION_BYTES = 300
 """Bytes of memory for one visited search state, as measured on CPython. The bit mask of operations
@@ -185,7 +185,7 @@ class Search:
         steps = 0
         while self._open_returns:
             steps += 1
-            if steps % LOOK_EVERY == 0 and exhausted():
+            if steps % POLL_EVERY == 0 and exhausted():
                 return Verdict.UNKNOWN
             entry = next(levels[-1], None)
             if entry is None:

@@ -327,7 +327,7 @@ def _learn(call: TimedCall, newest: dict[str, TimedCall], over: dict[Place, Time
         before = newest.get(call.key)
         if before is None or call.result["token"] > before.result["token"]:
             newest[call.key] = call
-    elif _says_over(call):
+    elif _reports_loss(call):
         over.setdefault(_place(call), call)
 
 
@@ -357,7 +357,7 @@ def _refused_while_held(calls: Sequence[TimedCall]) -> Finding | None:
     """Check that the store never rejects a fencing token while its lock is certainly held."""
     refusals: dict[Place, TimedCall] = {}
     for call in calls:
-        if call.f in ("fenced_put", "check_fence") and _says_over(call):
+        if call.f in ("fenced_put", "check_fence") and _reports_loss(call):
             refusals.setdefault(_place(call), call)
     for holding in holdings(calls):
         refusal = refusals.get((holding.name, holding.token))
@@ -371,7 +371,7 @@ def _refused_while_held(calls: Sequence[TimedCall]) -> Finding | None:
     return None
 
 
-def _says_over(call: TimedCall) -> bool:
+def _reports_loss(call: TimedCall) -> bool:
     match call.f:
         case "fenced_put":
             return call.failed_with("STALE_FENCE")

@@ -32,15 +32,15 @@ def check_seats(events: Iterable[Event], prefix: str, seats: int) -> Finding:
     shows: dict[str, list[Change]] = {}
     for change in log:
         shows.setdefault("/".join(change.key.split("/")[:2]), []).append(change)
-    told: dict[tuple[str, str], list[TimedCall]] = {}
+    reported: dict[tuple[str, str], list[TimedCall]] = {}
     for call in calls:
         if call.f in ("seats_take", "seats_give_back"):
-            told.setdefault((call.key, call.argument["guest"]), []).append(call)
+            reported.setdefault((call.key, call.argument["guest"]), []).append(call)
     for show, changes in shows.items():
         fault = _wrong_seats(show, changes, seats)
         if fault is not None:
             return Finding(SEATS, Verdict.INVALID, fault, show)
-    for (show, guest), asks in told.items():
+    for (show, guest), asks in reported.items():
         fault = _seated_otherwise(f"{show}/guests/{guest}", asks, shows.get(show, []))
         if fault is not None:
             indexes = tuple(index for ask in asks for index in ask.indexes)
@@ -141,11 +141,11 @@ def _spent_otherwise(key: str, spends: Sequence[TimedCall], log: Sequence[Change
     """Describe any mismatch between the acknowledged quota spends and those in the change log."""
     values = [0, *(int(change.value or 0) for change in log if change.key == key)]
     counted = Counter(after - before for before, after in pairwise(values))
-    told = Counter(
+    reported = Counter(
         call.argument["amount"] for call in spends if call.is_ok and call.result["spent"]
     )
     unknown = Counter(call.argument["amount"] for call in spends if call.is_unknown)
-    lost, doubled = told - counted, counted - told - unknown
+    lost, doubled = reported - counted, counted - reported - unknown
     if lost:
         return f"amounts {sorted(lost.elements())} were acknowledged, but never counted"
     if doubled:

@@ -151,12 +151,12 @@ def step_of(operation: Operation) -> Step:
         ) from error
 
 
-def _revision(said: dict[str, Any], name: str = "mod_revision") -> int | None:
+def _revision(fields: dict[str, Any], name: str = "mod_revision") -> int | None:
     """Return the revision field of an argument or result.
 
     Raises TypeError if its revision or its value has the wrong type.
     """
-    revision, value = said.get(name), said.get("value")
+    revision, value = fields.get(name), fields.get("value")
     if not isinstance(revision, int | None):
         raise TypeError(f"{name} must be an integer, not {revision!r}")
     if isinstance(value, dict | list) or value != value:  # noqa: PLR0124 - NaN equals nothing
@@ -196,8 +196,8 @@ def _cas(argument: dict[str, Any], result: dict[str, Any], unknown: bool) -> Ste
     value, expect, revision = argument["value"], argument["expect"], _revision(result)
     if expect.keys() - EXPECTATIONS:
         raise TypeError(f"expect may have {sorted(EXPECTATIONS)}, not {sorted(expect)}")
-    for said in (argument, expect, result.get("current") or {}):
-        _revision(said)
+    for fields in (argument, expect, result.get("current") or {}):
+        _revision(fields)
     specification.yes_or_no(expect, "absent")
     succeeded = specification.yes_or_no(result, "succeeded")
     if succeeded is None and not unknown:

@@ -313,17 +313,17 @@ def written_keys(call: TimedCall) -> set[str]:
     return {step[1] for step in steps if step[0] not in {"get", "list"}}
 
 
-def agrees(told: Any, right: Any) -> bool:
+def agrees(reported: Any, expected: Any) -> bool:
     """Whether a recorded result matches the expected one.
 
     Fields that were not recorded are ignored.
     """
-    if told == right:
+    if reported == expected:
         return True
-    if isinstance(told, dict) and isinstance(right, dict):
-        return all(part in right and agrees(told[part], right[part]) for part in told)
-    if isinstance(told, list) and isinstance(right, list):
-        return len(told) == len(right) and all(map(agrees, told, right, strict=True))
+    if isinstance(reported, dict) and isinstance(expected, dict):
+        return all(part in expected and agrees(reported[part], expected[part]) for part in reported)
+    if isinstance(reported, list) and isinstance(expected, list):
+        return len(reported) == len(expected) and all(map(agrees, reported, expected, strict=True))
     return False
 
 
@@ -445,8 +445,8 @@ class _Replay:
                 f"{words}: {_shown(writes)}, but the log has {_shown(group)}", call
             )
         if not agrees(call.result, answer):
-            told = f"its result was {call.result}, expected {answer}"
-            raise _Contradiction(f"{words}: {told}", call)
+            mismatch = f"its result was {call.result}, expected {answer}"
+            raise _Contradiction(f"{words}: {mismatch}", call)
         self._owners[revision] = call
         self._points.append((revision, False, call.invoke.index))
         return revision

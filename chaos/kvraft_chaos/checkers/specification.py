@@ -14,12 +14,12 @@ operation's recorded result is impossible in the given state.
 """
 
 
-def yes_or_no(said: Mapping[str, Any], name: str) -> bool | None:
+def yes_or_no(fields: Mapping[str, Any], name: str) -> bool | None:
     """Return a boolean field of an argument or result, or None if the field is missing.
 
     Raises TypeError if the field has another type, such as the string "false".
     """
-    value = said.get(name)
+    value = fields.get(name)
     if not isinstance(value, bool | None):
         raise TypeError(f"{name} must be true or false, not {value!r}")
     return value

@@ -174,7 +174,7 @@ def writes(calls: Sequence[TimedCall]) -> list[Write]:
     return found
 
 
-def not_as_told(given: Iterable[Write], log: Iterable[Change]) -> tuple[str, Write] | None:
+def contradicted_write(given: Iterable[Write], log: Iterable[Change]) -> tuple[str, Write] | None:
     """Find the first write whose response contradicts the change log, and describe the problem."""
     changes = list(log)
     at = {(change.key, change.value): change.revision for change in changes}
@@ -185,11 +185,11 @@ def not_as_told(given: Iterable[Write], log: Iterable[Change]) -> tuple[str, Wri
             revision = write.revision if (write.key, write.revision) in deleted else None
         if call.is_ok and (revision is None or write.revision not in (None, revision)):
             found = "is not in the log" if revision is None else f"is logged at revision {revision}"
-            said = f"{write.value!r} of {write.key} was acknowledged at revision {write.revision}"
-            return f"{said}, but {found}", write
+            claim = f"{write.value!r} of {write.key} was acknowledged at revision {write.revision}"
+            return f"{claim}, but {found}", write
         if not call.is_ok and not call.is_unknown and revision is not None:
-            said = f"{write.value!r} of {write.key} was refused"
-            return f"{said}, but is in the log at revision {revision}", write
+            claim = f"{write.value!r} of {write.key} was refused"
+            return f"{claim}, but is in the log at revision {revision}", write
     return None
 
 
@@ -198,7 +198,7 @@ def contradicted(checker: str, given: Iterable[Write], log: Iterable[Change]) ->
     write that no client sent.
     """
     every, changes = list(given), list(log)
-    wrong = not_as_told(every, changes)
+    wrong = contradicted_write(every, changes)
     if wrong is not None:
         return Finding(checker, Verdict.INVALID, wrong[0], wrong[1].key, wrong[1].call.indexes)
     ghost = _nobodys(every, changes)

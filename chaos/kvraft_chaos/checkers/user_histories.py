@@ -123,33 +123,33 @@ def mixed(events: Iterable[Event], words: Collection[str]) -> list[Finding]:
     return []
 
 
-def _values_of(said: Any) -> Iterator[Any]:
+def _values_of(recorded: Any) -> Iterator[Any]:
     """Yield the register values in an event."""
-    if isinstance(said, dict):
-        yield said.get("value")
+    if isinstance(recorded, dict):
+        yield recorded.get("value")
         for part in ("expect", "current"):
-            yield from _values_of(said.get(part))
+            yield from _values_of(recorded.get(part))
 
 
 def _unread(event: Event) -> Iterator[IgnoredField]:
-    said = event.value
-    if not isinstance(said, dict):
+    recorded = event.value
+    if not isinstance(recorded, dict):
         return
     if event.type == "invoke":
-        yield from _beyond(event.f, "argument", said, ARGUMENTS.get(event.f))
-    elif event.type == "ok" and event.f == "cas" and said.get("succeeded") is False:
-        yield from _beyond(event.f, "answer", said, REFUSED_CAS)
-        yield from _beyond(event.f, "current", said.get("current") or {}, ANSWERS["get"])
+        yield from _beyond(event.f, "argument", recorded, ARGUMENTS.get(event.f))
+    elif event.type == "ok" and event.f == "cas" and recorded.get("succeeded") is False:
+        yield from _beyond(event.f, "answer", recorded, REFUSED_CAS)
+        yield from _beyond(event.f, "current", recorded.get("current") or {}, ANSWERS["get"])
     elif event.type == "ok":
-        yield from _beyond(event.f, "answer", said, ANSWERS.get(event.f))
+        yield from _beyond(event.f, "answer", recorded, ANSWERS.get(event.f))
 
 
 def _beyond(
-    f: str, part: str, said: dict[str, Any], known: frozenset[str] | None
+    f: str, part: str, recorded: dict[str, Any], known: frozenset[str] | None
 ) -> Iterator[IgnoredField]:
     """Yield the fields of an object that the checker does not know. Null fields are skipped."""
     if known is not None:
-        for name, value in said.items():
+        for name, value in recorded.items():
             if name not in known and value is not None:
                 yield IgnoredField(f, part, name, known)
 
@@ -390,8 +390,8 @@ def _step(operation: Operation) -> Step:
     raise HistoryError(f"event {operation.invoked}: unknown bank operation {operation.f!r}")
 
 
-def _balances(said: Mapping[str, Any]) -> dict[str, int]:
-    return {str(name): _whole(money) for name, money in said["balances"].items()}
+def _balances(recorded: Mapping[str, Any]) -> dict[str, int]:
+    return {str(name): _whole(money) for name, money in recorded["balances"].items()}
 
 
 def _whole(money: Any) -> int:
@@ -667,10 +667,10 @@ def _some(events: Sequence[Event], words: Collection[str], model: str) -> None:
     # The probes of a chaos run use registers and locks, whatever its workload is.
     found = {it.f for it in events if not is_probe(it)} or {it.f for it in events}
     if found.isdisjoint(words):
-        said = ", ".join(sorted(found)[:OTHERS_SHOWN])
+        recorded = ", ".join(sorted(found)[:OTHERS_SHOWN])
         raise HistoryError(
             f"the history has no {model} operation: expected {', '.join(sorted(words))}; "
-            f"found {said}"
+            f"found {recorded}"
         )
 
 

@@ -206,13 +206,13 @@ class HttpChannel:
 
         Otherwise post the request as JSON to the path of its gRPC method.
         """
-        said = {field.name for field, _ in given.ListFields()}
+        present = {field.name for field, _ in given.ListFields()}
         match given:
-            case kv_pb2.GetRequest(consistency=kv_pb2.CONSISTENCY_LINEARIZABLE) if said <= READ:
+            case kv_pb2.GetRequest(consistency=kv_pb2.CONSISTENCY_LINEARIZABLE) if present <= READ:
                 return self._get(given, wait)
-            case kv_pb2.PutRequest() if said <= WRITTEN:
+            case kv_pb2.PutRequest() if present <= WRITTEN:
                 return self._put(given, wait)
-            case kv_pb2.CompareAndSetRequest() if said <= {*WRITTEN, "expect"} and (
+            case kv_pb2.CompareAndSetRequest() if present <= {*WRITTEN, "expect"} and (
                 [field.name for field, _ in given.expect.ListFields()] in COMPARED
             ):
                 return self._compare_and_set(given, wait)
@@ -289,8 +289,8 @@ class HttpChannel:
     # -- Watches: server-sent events
 
     async def _watch(self, given: watch_pb2.WatchRequest) -> Answers:
-        said = {field.name for field, _ in given.ListFields()}
-        assert said <= {"prefix", "start_revision"}, f"a watch by HTTP cannot say {said}"
+        present = {field.name for field, _ in given.ListFields()}
+        assert present <= {"prefix", "start_revision"}, f"a watch by HTTP cannot say {present}"
         target = f"/v1/watch?prefix={quote(given.prefix, safe='')}"
         if given.HasField("start_revision"):
             target += f"&after={given.start_revision - 1}"
@@ -397,11 +397,11 @@ async def _fields(parts: AsyncIterator[bytes]) -> AsyncIterator[tuple[str, str]]
 
 def _failure(problem: str | bytes) -> CallFailed:
     """Convert an HTTP error body to the equivalent gRPC error."""
-    told = loads(problem)
-    info = error_pb2.ErrorInfo(reason=told["reason"], domain="kvraft")
-    for name, text in told.items():
+    details = loads(problem)
+    info = error_pb2.ErrorInfo(reason=details["reason"], domain="kvraft")
+    for name, text in details.items():
         info.metadata[name] = str(text)
-    status = error_pb2.ErrorStatus(message=told["detail"])
+    status = error_pb2.ErrorStatus(message=details["detail"])
     status.details.add(type_url="google.rpc.ErrorInfo", value=info.SerializeToString())
     trailer = [(DETAILS_KEY, status.SerializeToString())]
-    return CallFailed(grpc.StatusCode.UNKNOWN, told["detail"], trailer)
+    return CallFailed(grpc.StatusCode.UNKNOWN, details["detail"], trailer)

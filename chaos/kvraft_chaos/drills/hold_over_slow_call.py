@@ -87,10 +87,10 @@ def _sell(sale: Sale, buy: Buy) -> tuple[int, int]:
     """
     sale.company.charged.clear()
     sale.company.slow_down(SLOW_MS)
-    told = together([partial(buy, sale, each) for each in (ALICE, BOB)])
+    outcomes = together([partial(buy, sale, each) for each in (ALICE, BOB)])
     charged = sum(sale.company.charged.values())
-    sale.out.say("the result", f"1 seat, promised to {sum(told)} buyer(s), {charged} charged")
-    return sum(told), charged
+    sale.out.say("the result", f"1 seat, promised to {sum(outcomes)} buyer(s), {charged} charged")
+    return sum(outcomes), charged
 
 
 def _come(sale: Sale, buyer: str) -> None:

@@ -56,10 +56,12 @@ def _sell(out: Output | None, kv: Client, event: str, buyers: Sequence[str], buy
     kv.delete_prefix(f"{event}/tickets/")
     kv.put(f"{event}/seats", "1")
     all_have_looked = barrier(len(buyers))
-    told = together([partial(buy, out, kv, event, each, all_have_looked) for each in buyers])
+    outcomes = together([partial(buy, out, kv, event, each, all_have_looked) for each in buyers])
     tickets = [entry.key for entry in kv.list(f"{event}/tickets/")]
-    if sum(told) != len(tickets):
-        raise AssertionError(f"{sum(told)} purchases succeeded, but {len(tickets)} tickets exist")
+    if sum(outcomes) != len(tickets):
+        raise AssertionError(
+            f"{sum(outcomes)} purchases succeeded, but {len(tickets)} tickets exist"
+        )
     if out is not None:
         out.say("the result", f"1 seat, {len(tickets)} ticket(s)")
     return len(tickets)

@@ -87,11 +87,11 @@ def _late_writes(out: Output, kv: Client, worker: _Worker, second: Lock, first: 
 
 def late_write(out: Output, worker: _Worker, key: str, *, fenced: bool) -> str | None:
     """Make worker 1 write a key. Return the name of the error, or None if the write succeeded."""
-    told = worker.write(key, "by worker 1", fenced=fenced)
+    reply = worker.write(key, "by worker 1", fenced=fenced)
     how = "with its token" if fenced else "without a token"
-    met = "done" if told["error"] is None else f"{told['error']}: {told['message']}"
+    met = "done" if reply["error"] is None else f"{reply['error']}: {reply['message']}"
     out.say("worker 1", f"writes {how}: {met}")
-    error: str | None = told["error"]
+    error: str | None = reply["error"]
     return error
 
 
@@ -121,10 +121,10 @@ class _Worker:
         self._process = environment.start(command)
 
     def take_lock(self) -> int:
-        return int(self._told({"lock": LOCK, "ttl": TTL_S})["token"])
+        return int(self._request({"lock": LOCK, "ttl": TTL_S})["token"])
 
     def write(self, key: str, value: str, *, fenced: bool) -> dict[str, Any]:
-        return self._told({"key": key, "value": value, "fenced": fenced})
+        return self._request({"key": key, "value": value, "fenced": fenced})
 
     def pause(self) -> None:
         platforms.require_unix()
@@ -134,7 +134,7 @@ class _Worker:
         platforms.require_unix()
         self._process.send_signal(signal.SIGCONT)
 
-    def _told(self, command: dict[str, Any]) -> dict[str, Any]:
+    def _request(self, command: dict[str, Any]) -> dict[str, Any]:
         to, answers = self._process.stdin, self._process.stdout
         if to is None or answers is None:
             raise AssertionError("it was started with pipes")
@@ -143,8 +143,8 @@ class _Worker:
         answer = answers.readline()
         if not answer:
             raise RuntimeError("worker 1 exited unexpectedly")
-        told: dict[str, Any] = json.loads(answer)
-        return told
+        reply: dict[str, Any] = json.loads(answer)
+        return reply
 
 
 DRILL = Drill("paused-worker", QUESTION, run)

@@ -76,7 +76,7 @@ def naive_storm(out: Output, environment: Environment, kv: Client) -> tuple[int,
                     break
 
         _through_an_outage(out, environment, caller)
-    return _told(out, kv, "naive/orders", sum(sent))
+    return _report_orders(out, kv, "naive/orders", sum(sent))
 
 
 def store_storm(out: Output, environment: Environment, kv: Client) -> tuple[int, int]:
@@ -93,7 +93,7 @@ def store_storm(out: Output, environment: Environment, kv: Client) -> tuple[int,
     _through_an_outage(out, environment, caller, lambda: _sent(kv, before) >= CALLERS)
     replayed = kv.metrics().replayed
     out.say("the client", f"{replayed} retries got the stored response of the first attempt")
-    return _told(out, kv, "store/orders", _sent(kv, before))
+    return _report_orders(out, kv, "store/orders", _sent(kv, before))
 
 
 def _sent(kv: Client, before: int) -> int:
@@ -131,7 +131,7 @@ def _through_an_outage(
     together([lose, *actors])
 
 
-def _told(out: Output, kv: Client, key: str, sent: int) -> tuple[int, int]:
+def _report_orders(out: Output, kv: Client, key: str, sent: int) -> tuple[int, int]:
     entry = kv.get(key)
     orders = 0 if entry is None else int(entry.value)
     out.say("the callers", f"are done, after {sent} requests")

@@ -43,7 +43,7 @@ DRILLS: dict[str, Drill] = {
 
 NO_CLUSTER = (ClusterError, ToxiproxyError)
 """The exceptions that a drill raises if its cluster fails to start or to recover."""
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 """Interval between checks for a stop signal during a drill."""
 
 
@@ -59,7 +59,7 @@ def run(
     for that thread after a signal.
     """
     out.open(drill.name, drill.question)
-    with signals_noted() as told_to_stop:
+    with signals_noted() as stopping:
         out.note("starting a private cluster of three nodes, with a fault proxy on every link")
         with environment() as ready:
             errors: list[BaseException] = []
@@ -67,8 +67,8 @@ def run(
                 target=_run, args=(drill, out, ready, errors), name=drill.name, daemon=True
             )
             thread.start()
-            while thread.is_alive() and not told_to_stop.is_set():
-                thread.join(LOOK_SECONDS)
+            while thread.is_alive() and not stopping.is_set():
+                thread.join(POLL_SECONDS)
             out.report.interrupted = thread.is_alive()
             ready.end_children()
     if out.report.interrupted:

@@ -196,8 +196,8 @@ class PlainEngine:
     def propose(self, payload: bytes, done: ProposeDone) -> None:
         """Propose an entry. PySyncObj calls back when this node has applied the entry."""
 
-        def told(result: tuple[int, object] | None, error: int) -> None:
-            if self._waiting.pop(told, None) is None:
+        def on_result(result: tuple[int, object] | None, error: int) -> None:
+            if self._waiting.pop(on_result, None) is None:
                 return
             if result is not None and error == FAIL_REASON.SUCCESS:
                 done(Applied(*result))
@@ -206,8 +206,8 @@ class PlainEngine:
             else:
                 done(Failure.LEADERSHIP_LOST)
 
-        self._waiting[told] = done
-        self._machine.entry(payload, callback=told)
+        self._waiting[on_result] = done
+        self._machine.entry(payload, callback=on_result)
 
     def read_barrier(self, done: BarrierDone) -> None:
         """Call `done` when a read may be served.

@@ -26,7 +26,7 @@ node that has the role when the fault starts.
 
 class Argument(ABC):
     @abstractmethod
-    def draw(self, chance: Random, names: tuple[str, ...]) -> Any:
+    def draw(self, rng: Random, names: tuple[str, ...]) -> Any:
         """Return a random value for this fault argument, in a form that can be stored as JSON."""
 
     @abstractmethod
@@ -40,8 +40,8 @@ class NodeOrRole(Argument):
 
     roles: tuple[str, ...] = ROLES
 
-    def draw(self, chance: Random, names: tuple[str, ...]) -> str:
-        return chance.choice((*self.roles, chance.choice(names)))
+    def draw(self, rng: Random, names: tuple[str, ...]) -> str:
+        return rng.choice((*self.roles, rng.choice(names)))
 
     def problem(self, value: Any, names: tuple[str, ...]) -> str | None:
         if value in (*ROLES, *self.roles, *names):
@@ -62,8 +62,8 @@ class Number(Argument):
     least: int = 0
     most: int = 1_000_000
 
-    def draw(self, chance: Random, _names: tuple[str, ...]) -> int:
-        return chance.randint(self.low, self.high)
+    def draw(self, rng: Random, _names: tuple[str, ...]) -> int:
+        return rng.randint(self.low, self.high)
 
     def problem(self, value: Any, _names: tuple[str, ...]) -> str | None:
         integer = isinstance(value, int) and not isinstance(value, bool)
@@ -78,8 +78,8 @@ class Choice(Argument):
 
     words: tuple[str, ...]
 
-    def draw(self, chance: Random, _names: tuple[str, ...]) -> str:
-        return chance.choice(self.words)
+    def draw(self, rng: Random, _names: tuple[str, ...]) -> str:
+        return rng.choice(self.words)
 
     def problem(self, value: Any, _names: tuple[str, ...]) -> str | None:
         return None if value in self.words else f"one of {', '.join(self.words)} is needed"
@@ -89,8 +89,8 @@ class Choice(Argument):
 class Order(Argument):
     """A fault argument that lists all node names in some order."""
 
-    def draw(self, chance: Random, names: tuple[str, ...]) -> list[str]:
-        return chance.sample(names, len(names))
+    def draw(self, rng: Random, names: tuple[str, ...]) -> list[str]:
+        return rng.sample(names, len(names))
 
     def problem(self, value: Any, names: tuple[str, ...]) -> str | None:
         if _names_only(value) and sorted(value) == sorted(names):
@@ -102,8 +102,8 @@ class Order(Argument):
 class Minority(Argument):
     """A fault argument that lists at least one node, but fewer than half of the nodes."""
 
-    def draw(self, chance: Random, names: tuple[str, ...]) -> list[str]:
-        return sorted(chance.sample(names, chance.randint(1, (len(names) - 1) // 2)))
+    def draw(self, rng: Random, names: tuple[str, ...]) -> list[str]:
+        return sorted(rng.sample(names, rng.randint(1, (len(names) - 1) // 2)))
 
     def problem(self, value: Any, names: tuple[str, ...]) -> str | None:
         some = set(value) if _names_only(value) else set()
@@ -200,9 +200,9 @@ class Fault(ABC):
         return False
 
     @classmethod
-    def draw(cls, chance: Random, names: tuple[str, ...]) -> Mapping[str, Any]:
+    def draw(cls, rng: Random, names: tuple[str, ...]) -> Mapping[str, Any]:
         """Choose random arguments for this fault."""
-        return {key: argument.draw(chance, names) for key, argument in cls.takes.items()}
+        return {key: argument.draw(rng, names) for key, argument in cls.takes.items()}
 
     @abstractmethod
     def inject(self, cluster: Target, arguments: Mapping[str, Any]) -> str:

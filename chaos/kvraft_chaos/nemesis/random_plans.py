@@ -66,10 +66,10 @@ def make_plan(
             kinds.append(_Kind(fault, fault.shortest_ms))
     if faults and duration_ms < SHORTEST_RUN_MS:
         raise PlanError(f"a run with faults takes at least {SHORTEST_RUN_MS / 1000:g} s")
-    chance = Random(f"{seed} {workload}")
+    rng = Random(f"{seed} {workload}")
     names = tuple(nodes)
     draw = _storm if storm else _successive
-    steps = draw(kinds, duration_ms - 2 * QUIET_MS, chance, names) if faults else []
+    steps = draw(kinds, duration_ms - 2 * QUIET_MS, rng, names) if faults else []
     cuts = [step for step in steps if step.fault in PARTITIONS]
     if PARTITION in faults and cuts and all(step.fault != PARTITIONS[0] for step in cuts):
         # A run that is too short for all partitions gets the one that finds the most bugs.
@@ -83,16 +83,16 @@ def make_plan(
 
 
 def _storm(
-    faults: Sequence[_Kind], window_ms: int, chance: Random, names: tuple[str, ...]
+    faults: Sequence[_Kind], window_ms: int, rng: Random, names: tuple[str, ...]
 ) -> list[Step]:
     bag: list[_Kind] = []
     steps = []
     for _ in range(max(1, round(window_ms / EVERY_MS))):
-        bag = bag or chance.sample(list(faults), len(faults))
+        bag = bag or rng.sample(list(faults), len(faults))
         fault, shortest_ms = bag.pop()
-        for_ms = min(chance.randint(shortest_ms, LONGEST_MS), window_ms)
-        at_ms = QUIET_MS + chance.randint(0, window_ms - for_ms)
-        steps.append(Step(at_ms, for_ms, fault.name, fault.draw(chance, names)))
+        for_ms = min(rng.randint(shortest_ms, LONGEST_MS), window_ms)
+        at_ms = QUIET_MS + rng.randint(0, window_ms - for_ms)
+        steps.append(Step(at_ms, for_ms, fault.name, fault.draw(rng, names)))
     return steps
 
 
@@ -128,27 +128,27 @@ def _round(
     faults: Sequence[_Kind],
     steps: Sequence[Step],
     room_ms: int,
-    chance: Random,
+    rng: Random,
     names: tuple[str, ...],
 ) -> list[_Pick]:
     """Draw each fault once. Prefer a new cut of the leader, if it shortens no other fault."""
     has_room = room_ms >= LEADER_CUT_MS + (len(faults) - 1) * (SETTLE_MS + LONGEST_MS)
     picks = []
-    for kind in chance.sample(list(faults), len(faults)):
+    for kind in rng.sample(list(faults), len(faults)):
         draws = range(LEADER_DRAWS if has_room and len(steps) < 2 * len(faults) else 1)
-        drawn = (_Pick(kind, _leaving_a_majority(kind.fault, chance, names)) for _ in draws)
+        drawn = (_Pick(kind, _leaving_a_majority(kind.fault, rng, names)) for _ in draws)
         picks.append(max(drawn, key=lambda pick: pick.wanted_ms(steps)))
     return picks
 
 
 def _successive(
-    faults: Sequence[_Kind], window_ms: int, chance: Random, names: tuple[str, ...]
+    faults: Sequence[_Kind], window_ms: int, rng: Random, names: tuple[str, ...]
 ) -> list[Step]:
     bag: list[_Pick] = []
     steps: list[Step] = []
     free_ms, end_ms = QUIET_MS, QUIET_MS + window_ms
     while end_ms - free_ms >= SHORTEST_MS:
-        bag = bag or _round(faults, steps, end_ms - free_ms, chance, names)
+        bag = bag or _round(faults, steps, end_ms - free_ms, rng, names)
         (fault, shortest_ms), arguments = pick = bag.pop()
         cost, wanted_ms = fault.cost(arguments), pick.wanted_ms(steps)
         if cost is Cost.MAJORITY:  # a quorum-breaking fault starts after all earlier faults end
@@ -162,17 +162,17 @@ def _successive(
         elif room_ms < wanted_ms:  # a first cut that is too short would prove nothing
             continue
         shortest_ms = min(max(shortest_ms, min(wanted_ms, room_ms)), window_ms)
-        for_ms = chance.randint(shortest_ms, max(shortest_ms, min(spare_ms, LONGEST_MS)))
+        for_ms = rng.randint(shortest_ms, max(shortest_ms, min(spare_ms, LONGEST_MS)))
         steps.append(Step(free_ms, for_ms, fault.name, arguments))
-        free_ms += chance.randint(0, EVERY_MS) if cost is Cost.NOTHING else for_ms + SETTLE_MS
+        free_ms += rng.randint(0, EVERY_MS) if cost is Cost.NOTHING else for_ms + SETTLE_MS
     return steps
 
 
 def _leaving_a_majority(
-    fault: type[Fault], chance: Random, names: tuple[str, ...]
+    fault: type[Fault], rng: Random, names: tuple[str, ...]
 ) -> Mapping[str, Any]:
     """Choose random arguments for a fault that keep a quorum available, if that is possible."""
     while True:
-        arguments = fault.draw(chance, names)
+        arguments = fault.draw(rng, names)
         if fault.costs is Cost.MAJORITY or fault.cost(arguments) is not Cost.MAJORITY:
             return arguments

@@ -49,8 +49,8 @@ class _Command:
             self.role = answer.term, answer.leads
             if self.role != previous:
                 self.steady_s = answered_s
-            heard_s = asked_s - age_ms / 1_000
-            self.is_refuted |= heard_s > max(since_s, self.steady_s + GRACE_SECONDS)
+            contact_s = asked_s - age_ms / 1_000
+            self.is_refuted |= contact_s > max(since_s, self.steady_s + GRACE_SECONDS)
 
 
 class CommandEffects:

@@ -107,8 +107,8 @@ class Commands:
             except subprocess.TimeoutExpired as error:
                 raise ClusterError(f"{program}: timed out after {COMMAND_SECONDS:g} s") from error
             if status:
-                said = _last_line(errors) or _last_line(output) or "no output"
-                raise ClusterError(f"{program}: exit status {status}: {said}")
+                last_line = _last_line(errors) or _last_line(output) or "no output"
+                raise ClusterError(f"{program}: exit status {status}: {last_line}")
 
     def _filled(self, action: str, values: Mapping[str, str]) -> list[str]:
         """Fill in the placeholders word by word, so that a value stays a single argument."""

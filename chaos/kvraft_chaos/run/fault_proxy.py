@@ -238,14 +238,14 @@ FAULTS: dict[str, type[Fault]] = {
 
 def random_plan(faults: Sequence[str], seed: str, duration_ms: int, names: tuple[str, ...]) -> Plan:
     """Return a random plan of these faults. The same seed gives the same plan."""
-    chance = Random(seed)
+    rng = Random(seed)
     steps: list[Step] = []
     at_ms = 0.0
     while True:
-        at_ms += chance.expovariate(1 / EVERY_MS)
-        fault = FAULTS[chance.choice(faults)]
-        for_ms = chance.randint(fault.shortest_ms, LONGEST_MS)
-        arguments = fault.draw(chance, names)
+        at_ms += rng.expovariate(1 / EVERY_MS)
+        fault = FAULTS[rng.choice(faults)]
+        for_ms = rng.randint(fault.shortest_ms, LONGEST_MS)
+        arguments = fault.draw(rng, names)
         if at_ms + for_ms > duration_ms:
             return Plan("", 0, duration_ms, names, tuple(steps))
         steps.append(Step(int(at_ms), for_ms, fault.name, arguments))
@@ -271,7 +271,7 @@ class ManualFaults:
         self._numbers = count(1)
         self._active: dict[int, Fault] = {}
         self._ticks: dict[int, int] = {}
-        self._chance = Random()
+        self._rng = Random()
 
     def execute(self, line: str) -> bool:
         """Execute one command, and return False if it was `quit`.
@@ -323,7 +323,7 @@ class ManualFaults:
 
     def _arguments(self, fault: Fault, words: list[str]) -> dict[str, Any]:
         """Parse the arguments of a fault, and choose random values for the missing ones."""
-        given = dict(fault.draw(self._chance, self._front.names))
+        given = dict(fault.draw(self._rng, self._front.names))
         for word in words:
             name, equals, text = word.partition("=")
             if not equals:

@@ -48,13 +48,13 @@ class ProbeScripts:
         self._revisions: dict[tuple[str, str], int | None] = {}
         """The revision that each node last reported for each key."""
 
-    def for_node(self, node: str, chance: Random, skipped: Container[str] = ()) -> Iterator[Script]:
+    def for_node(self, node: str, rng: Random, skipped: Container[str] = ()) -> Iterator[Script]:
         """Yield the script of each probe of a node, unless its method is among `skipped`."""
         scripts = {
             "KV.Get": self._read(node),
             "KV.CompareAndSet": self._write(node),
             "Lease.Grant": self._grant(),
-            "Lock.Acquire": self._lock(node, chance, writes="KV.CompareAndSet" not in skipped),
+            "Lock.Acquire": self._lock(node, rng, writes="KV.CompareAndSet" not in skipped),
         }
         yield from (script for method, script in scripts.items() if method not in skipped)
 
@@ -78,12 +78,12 @@ class ProbeScripts:
         while True:
             yield Call("grant", f"{PREFIX}lease", {"ttl_ms": TTL_MS})
 
-    def _lock(self, node: str, chance: Random, *, writes: bool) -> Script:
+    def _lock(self, node: str, rng: Random, *, writes: bool) -> Script:
         for number in count():
             if writes and number % 2:
-                yield from self._locked_change(node, f"{self._key}/{chance.randrange(LOCKS)}")
+                yield from self._locked_change(node, f"{self._key}/{rng.randrange(LOCKS)}")
                 continue
-            name = f"{PREFIX}lock-{chance.randrange(LOCKS)}"
+            name = f"{PREFIX}lock-{rng.randrange(LOCKS)}"
             answer = yield Call("acquire", name, {"wait_ms": 0, "ttl_ms": TTL_MS})
             if answer.ok:
                 yield Call("release", name, {"token": answer.result["token"]})

@@ -41,7 +41,7 @@ from kvraft_chaos.workloads.scope import Performs, Scope, Scoped
 from kvraft_chaos.workloads.script import Call, Script
 from kvraft_chaos.workloads.synchronous import SynchronousPerformer, both_clients
 
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 """Interval for checking whether the plan has finished, a client has failed or a stop is
 requested.
 """
@@ -174,8 +174,8 @@ class Runner:
         self, node: str, scripts: probes.ProbeScripts, skipped: Container[str]
     ) -> Iterator[Client]:
         access = replace(self.cluster.access, http=self.plan.http)
-        chance = Random(f"{self.plan.seed}-probe-{node}")
-        for script in scripts.for_node(node, chance, skipped):
+        rng = Random(f"{self.plan.seed}-probe-{node}")
+        for script in scripts.for_node(node, rng, skipped):
             yield Client(
                 f"probe of {node}",
                 script,
@@ -183,7 +183,7 @@ class Runner:
                 partial(access.async_channel, self.cluster.probe_address(node), CHANNEL_OPTIONS),
                 self._scoped(partial(probes.Probe, metadata=access.metadata)),
                 node=lambda: node,
-                pause_s=partial(chance.uniform, *probes.PAUSE_SECONDS),
+                pause_s=partial(rng.uniform, *probes.PAUSE_SECONDS),
             )
 
     def _scoped(self, performer: Callable[[Any], Performs]) -> Callable[[Any], Performs]:
@@ -270,7 +270,7 @@ class Runner:
 
         A run ends early if it was stopped, its history is full, or one of its clients failed.
         """
-        stopped = self.stop.wait(LOOK_SECONDS) or self.recorder.is_nearly_full
+        stopped = self.stop.wait(POLL_SECONDS) or self.recorder.is_nearly_full
         return stopped or any(client.failed for client in clients)
 
 

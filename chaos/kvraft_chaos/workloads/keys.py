@@ -56,16 +56,16 @@ class Register(Workload):
         """Return the keys of all registers used so far."""
         return [key for epoch in range(self._epoch + 1) for key in _keys(epoch)]
 
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         del number  # all clients run the same script
         seen: dict[str, Mapping[str, Any]] = {}
         for call_number in self._calls:
             self._epoch = call_number // CALLS_AN_EPOCH
-            is_racing = chance.random() < RACING_SHARE
+            is_racing = rng.random() < RACING_SHARE
             raced = call_number // CALLS_A_RACE % REGISTERS
-            place = raced if is_racing else chance.randrange(REGISTERS)
+            place = raced if is_racing else rng.randrange(REGISTERS)
             key, value = _keys(self._epoch)[place], f"v{call_number}"
-            call = _choose(chance, key, value, seen.get(key), deletes=place < DELETED_REGISTERS)
+            call = _choose(rng, key, value, seen.get(key), deletes=place < DELETED_REGISTERS)
             _learn(call, (yield call), seen)
 
     def finals(self) -> Script:
@@ -82,22 +82,22 @@ def _keys(epoch: int) -> list[str]:
 
 
 def _choose(
-    chance: Random, key: str, value: str, seen: Mapping[str, Any] | None, *, deletes: bool
+    rng: Random, key: str, value: str, seen: Mapping[str, Any] | None, *, deletes: bool
 ) -> Call:
-    f = chance.choices(("get", "put", "cas"), (6, 1, 13))[0]
+    f = rng.choices(("get", "put", "cas"), (6, 1, 13))[0]
     if f == "get":
         return Call(f, key)
     if f == "put":
         return Call(f, key, {"value": value})
-    call = chance.choice(CONDITIONAL_CALLS)
+    call = rng.choice(CONDITIONAL_CALLS)
     if seen is None or seen.get("value") is None:
         return Call(f, key, {"value": value, "expect": {"absent": True}, "form": [call, "absent"]})
     attributes = ["value", "mod_revision", "version"]
-    if deletes and chance.random() < DELETE_SHARE:
+    if deletes and rng.random() < DELETE_SHARE:
         call = "delete"
     elif deletes:
         attributes.remove("version")  # versions repeat after a delete
-    attribute = chance.choice(attributes)
+    attribute = rng.choice(attributes)
     field = "value" if attribute == "value" else "mod_revision"
     argument = {"value": None if call == "delete" else value, "expect": {field: seen[field]}}
     return Call(f, key, {**argument, "form": [call, attribute]})
@@ -141,11 +141,11 @@ class Mix(Workload):
         self._calls = count()
         self._revision = 0
 
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         del number  # all clients run the same script
         for call_number in self._calls:
             prefix = f"{MIX}{call_number // CALLS_AN_EPOCH}/"
-            self._learn((yield self._choose(chance, prefix, f"v{call_number}")))
+            self._learn((yield self._choose(rng, prefix, f"v{call_number}")))
 
     def finals(self) -> Script:
         """Read the final keys and the store's change log, for the checkers."""
@@ -155,9 +155,9 @@ class Mix(Workload):
     def check(self, events: Sequence[Event]) -> list[Finding]:
         return [check_replay(events, MIX), *linearizable(events)]
 
-    def _choose(self, chance: Random, prefix: str, value: str) -> Call:
-        (f,) = chance.choices(tuple(MIX_CHOICES), tuple(MIX_CHOICES.values()))
-        key = f"{prefix}{chance.randrange(MIX_KEYS)}"
+    def _choose(self, rng: Random, prefix: str, value: str) -> Call:
+        (f,) = rng.choices(tuple(MIX_CHOICES), tuple(MIX_CHOICES.values()))
+        key = f"{prefix}{rng.randrange(MIX_KEYS)}"
         if f == "past" and not self._revision:
             f = "list"
         calls = {
@@ -202,12 +202,12 @@ class Append(Workload):
     def __init__(self) -> None:
         self._calls = count()
 
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         del number  # all clients run the same script
         for call_number in self._calls:
             epoch = f"{APPENDS}{call_number // APPENDS_AN_EPOCH}/"
-            key = f"{epoch}{chance.randrange(LISTS)}"
-            match chance.choices(tuple(self.frequencies), tuple(self.frequencies.values()))[0]:
+            key = f"{epoch}{rng.randrange(LISTS)}"
+            match rng.choices(tuple(self.frequencies), tuple(self.frequencies.values()))[0]:
                 case "get":
                     yield Call("get", key)
                 case "add":
@@ -243,11 +243,11 @@ class UniqueSet(Workload):
     def __init__(self) -> None:
         self._calls = count()
 
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         del number  # all clients run the same script
         for call_number in self._calls:
             bucket = f"{SET}{call_number // CALLS_A_BUCKET}/"
-            if chance.random() < SET_READS:
+            if rng.random() < SET_READS:
                 yield Call("list", bucket)
             else:
                 argument = {"value": str(call_number), "expect": {"absent": True}}
@@ -296,10 +296,10 @@ class Bank(Workload):
         while not (yield Call("txn", BANK, opening)).ok:
             pass
 
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         del number  # all clients run the same script
         while True:
-            answer = yield self._choose(chance)
+            answer = yield self._choose(rng)
             if answer.ok:
                 self._revision = max(self._revision, answer.result.get("revision", 0))
 
@@ -311,12 +311,12 @@ class Bank(Workload):
     def check(self, events: Sequence[Event]) -> list[Finding]:
         return [check_replay(events, BANK), check_bank(events)]
 
-    def _choose(self, chance: Random) -> Call:
-        (kind,) = chance.choices(tuple(BANK_CHOICES), tuple(BANK_CHOICES.values()))
+    def _choose(self, rng: Random) -> Call:
+        (kind,) = rng.choices(tuple(BANK_CHOICES), tuple(BANK_CHOICES.values()))
         if kind == "transfer":
-            payer, payee = chance.sample(range(ACCOUNTS), 2)
+            payer, payee = rng.sample(range(ACCOUNTS), 2)
             name = f"{TRANSFER}{next(self._transfers):06d}"
-            money = chance.randint(1, MOST)
+            money = rng.randint(1, MOST)
             return Call("txn", BANK, transfer(name, payer, payee, money))
         if kind == "txn":
             return Call("txn", BANK, {"then": [["get", account(n)] for n in range(ACCOUNTS)]})
@@ -375,8 +375,8 @@ class Watch(Workload):
     name = "watch"
     sentence = "watches resume across faults: in order, no gaps, no repeats, the right values"
 
-    def script(self, number: int, chance: Random) -> Script:
-        return _follow(chance) if number < WATCHERS else _write(number, chance)
+    def script(self, number: int, rng: Random) -> Script:
+        return _follow(rng) if number < WATCHERS else _write(number, rng)
 
     def finals(self) -> Script:
         log = yield Call("log", WATCHED)
@@ -389,33 +389,33 @@ class Watch(Workload):
         return [check_watches(events, WATCHED)]
 
 
-def _follow(chance: Random) -> Script:
+def _follow(rng: Random) -> Script:
     """Watch the keys continuously. Occasionally restart from revision 1 or the latest revision."""
     begins: int | None = None
     while True:
-        reopen = chance.random() < REOPEN_SHARE
+        reopen = rng.random() < REOPEN_SHARE
         argument = {
             "from": begins,
-            "events": chance.randint(1, TAKE),
+            "events": rng.randint(1, TAKE),
             "ms": TAKE_MS,
             "anew": reopen,
         }
         answer = yield Call("watch", WATCHED, argument)
         if answer.ok:
             begins = answer.result["through"] + 1
-        if chance.random() < REOPEN_SHARE / TAKE:
-            begins = chance.choice((None, 1))
+        if rng.random() < REOPEN_SHARE / TAKE:
+            begins = rng.choice((None, 1))
 
 
-def _write(number: int, chance: Random) -> Script:
+def _write(number: int, rng: Random) -> Script:
     values = (f"{number}-{each}" for each in count())
     while True:
-        keys = [f"{WATCHED}{each}" for each in chance.sample(range(WATCHED_KEYS), PUTS)]
-        match chance.choices(("put", "delete", "txn"), (6, 1, 2))[0]:
+        keys = [f"{WATCHED}{each}" for each in rng.sample(range(WATCHED_KEYS), PUTS)]
+        match rng.choices(("put", "delete", "txn"), (6, 1, 2))[0]:
             case "put":
                 yield Call("put", keys[0], {"value": next(values)})
             case "delete":
                 yield Call("delete", keys[0])
             case "txn":
                 puts = [["put", key, next(values)] for key in keys]
-                yield Call("txn", None, {"then": puts[: chance.randint(1, PUTS)]})
+                yield Call("txn", None, {"then": puts[: rng.randint(1, PUTS)]})

@@ -25,11 +25,11 @@ KEYS = 2
 RENEWALS = 3
 RENEW_MS = (50, 500)
 REVOKED_SHARE = 0.2
-LOOK_MS = 50
+POLL_MS = 50
 """Interval between reads of a key that is about to expire. It limits how precisely the expiry time
 is measured.
 """
-LOOKS = 120
+POLLS = 120
 """Maximum number of times to read a key while waiting for it to expire. If the key still exists
 after the last read, the store's change log is used at the end of the run to check its deletion.
 """
@@ -43,9 +43,9 @@ class Lease(Workload):
     sentence = "leased keys never expire early or very late, and are deleted in one revision"
     clients = 10
 
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         for each in count():
-            yield from _life(f"{LEASES}{number}-{each}/", chance)
+            yield from _life(f"{LEASES}{number}-{each}/", rng)
 
     def finals(self) -> Script:
         for each in range(HEALED_LEASES):
@@ -56,25 +56,25 @@ class Lease(Workload):
         return [check_lease_times(events, HEALED), check_lease_keys(events, LEASES, HEALED)]
 
 
-def _life(prefix: str, chance: Random) -> Script:
-    lease_id = yield from _granted(prefix, chance.choice(TTLS_MS))
+def _life(prefix: str, rng: Random) -> Script:
+    lease_id = yield from _granted(prefix, rng.choice(TTLS_MS))
     if lease_id is None:
         return
-    for _ in range(chance.randint(0, RENEWALS)):
-        yield Call("pause", None, {"ms": chance.randint(*RENEW_MS)})
+    for _ in range(rng.randint(0, RENEWALS)):
+        yield Call("pause", None, {"ms": rng.randint(*RENEW_MS)})
         answer = yield Call("keep_alive", None, {"lease_id": lease_id})
         if answer.ok and not answer.result["alive"]:
             break
-    if chance.random() < REVOKED_SHARE:
+    if rng.random() < REVOKED_SHARE:
         yield Call("revoke", None, {"lease_id": lease_id})
-    yield from _looked_at(prefix)
+    yield from _poll_keys(prefix)
 
 
 def _left(prefix: str, ttl_ms: int) -> Script:
     """Grant a lease, never renew it, and poll its keys until they are deleted."""
     lease_id = yield from _granted(prefix, ttl_ms)
     if lease_id is not None:
-        yield from _looked_at(prefix)
+        yield from _poll_keys(prefix)
 
 
 def _granted(prefix: str, ttl_ms: int) -> Generator[Call, Answer, int | None]:
@@ -88,12 +88,12 @@ def _granted(prefix: str, ttl_ms: int) -> Generator[Call, Answer, int | None]:
     return lease_id
 
 
-def _looked_at(prefix: str) -> Script:
-    for look in range(LOOKS):
-        answer = yield Call("get", f"{prefix}{look % KEYS}")
+def _poll_keys(prefix: str) -> Script:
+    for poll in range(POLLS):
+        answer = yield Call("get", f"{prefix}{poll % KEYS}")
         if answer.ok and answer.result["value"] is None:
             return
-        yield Call("pause", None, {"ms": LOOK_MS})
+        yield Call("pause", None, {"ms": POLL_MS})
 
 
 # -- Locks: many clients compete for a few, and hold, release or lose them
@@ -132,11 +132,11 @@ class Lock(Workload):
     sentence = "many clients on few locks: one holder at a time, tokens grow, late writes refused"
     clients = 8
 
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         values = (f"{number}-{each}" for each in count())
         while True:
-            name, wait_ms = chance.choice(NAMES), chance.choice(WAIT_MS)
-            lapses = chance.random() < LAPSED_SHARE
+            name, wait_ms = rng.choice(NAMES), rng.choice(WAIT_MS)
+            lapses = rng.random() < LAPSED_SHARE
             if number in PLAIN_CLIENTS:
                 options = {"wait_ms": wait_ms, "ttl_ms": TTL_MS, "request": next(values)}
                 answer = yield Call("acquire", name, options)
@@ -145,17 +145,17 @@ class Lock(Workload):
                 token = yield from acquired(name, wait_ms, TTL_MS, renewed=not lapses)
             if token is None:
                 continue
-            for _ in range(chance.randint(0, USES)):
-                answer = yield _use(chance, name, token, next(values))
+            for _ in range(rng.randint(0, USES)):
+                answer = yield _use(rng, name, token, next(values))
                 if answer.type == "info":
                     break
             if lapses:
-                yield Call("hold", name, {"token": token, "ms": chance.randint(*LAPSE_MS)})
+                yield Call("hold", name, {"token": token, "ms": rng.randint(*LAPSE_MS)})
                 yield _written(name, token, next(values))
             yield Call("release", name, {"token": token})
             # Occasionally write with the fencing token of the released lock. The store must reject
             # it.
-            if chance.random() < LAPSED_SHARE:
+            if rng.random() < LAPSED_SHARE:
                 yield _written(name, token, next(values))
 
     def finals(self) -> Script:
@@ -188,12 +188,12 @@ def _lock_options(
     return {"wait_ms": wait_ms, "lease_id": granted.result["lease_id"]} if granted.ok else None
 
 
-def _use(chance: Random, name: str, token: int, value: str) -> Call:
-    match chance.choice(("write", "write", "check", "hold")):
+def _use(rng: Random, name: str, token: int, value: str) -> Call:
+    match rng.choice(("write", "write", "check", "hold")):
         case "check":
             return Call("check_fence", name, {"token": token})
         case "hold":
-            return Call("hold", name, {"token": token, "ms": chance.randint(1, HOLD_MS)})
+            return Call("hold", name, {"token": token, "ms": rng.randint(1, HOLD_MS)})
     return _written(name, token, value)
 
 
@@ -235,17 +235,17 @@ class FencedCounter(Workload):
     name = "fenced-counter"
     sentence = "read-add-write under locks, some held too long: no increment is lost or doubled"
 
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         names = (f"{number}-{each}" for each in count())
         # Some clients stall the first time that they hold a lock, so that even a short run on a
         # slow machine has writes with an expired token.
         must_stall = number < COUNTERS
         while True:
-            counter = f"{COUNTER}{number if must_stall else chance.randrange(COUNTERS)}"
+            counter = f"{COUNTER}{number if must_stall else rng.randrange(COUNTERS)}"
             # A client that is going to stall disables automatic renewal, so that its lock expires.
-            stalls = must_stall or chance.random() < STALLED_SHARE
-            if not must_stall and chance.random() < LOCKED_ADD_SHARE:
-                yield from _locked_add(counter, next(names), chance, stalls=stalls)
+            stalls = must_stall or rng.random() < STALLED_SHARE
+            if not must_stall and rng.random() < LOCKED_ADD_SHARE:
+                yield from _locked_add(counter, next(names), rng, stalls=stalls)
                 continue
             token = yield from acquired(
                 counter, COUNTER_WAIT_MS, COUNTER_TTL_MS, renewed=not stalls
@@ -253,8 +253,8 @@ class FencedCounter(Workload):
             if token is None:
                 continue
             must_stall = False
-            for each in range(chance.randint(1, MOST_OF_A_HOLD)):
-                stall_ms = chance.randint(*STALL_MS) if stalls and each == 0 else 0
+            for each in range(rng.randint(1, MOST_OF_A_HOLD)):
+                stall_ms = rng.randint(*STALL_MS) if stalls and each == 0 else 0
                 answer = yield from increment(counter, token, next(names), stall_ms)
                 if not answer.ok:
                     break
@@ -278,10 +278,10 @@ class HotKey(Workload):
     name = "hot-key"
     sentence = "`modify` on one key, in turns: no increment is lost or doubled"
 
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         for each in count():
             yield Call("modify", HOT_COUNTER, {"name": f"{number}-{each}"})
-            if chance.random() < HOT_READ_SHARE:
+            if rng.random() < HOT_READ_SHARE:
                 yield Call("get", HOT_COUNTER)
 
     def finals(self) -> Script:
@@ -291,11 +291,11 @@ class HotKey(Workload):
         return [check_counters(events, COUNTER)]
 
 
-def _locked_add(counter: str, name: str, chance: Random, *, stalls: bool) -> Script:
+def _locked_add(counter: str, name: str, rng: Random, *, stalls: bool) -> Script:
     options = yield from _lock_options(COUNTER_WAIT_MS, COUNTER_TTL_MS, renewed=not stalls)
     if options is not None:
-        by = "transaction" if stalls else chance.choice(("modify", "transaction"))
-        stall_ms = chance.randint(*STALL_MS) if stalls else 0
+        by = "transaction" if stalls else rng.choice(("modify", "transaction"))
+        stall_ms = rng.randint(*STALL_MS) if stalls else 0
         yield Call("locked_add", counter, {"name": name, "by": by, "stall_ms": stall_ms, **options})
 
 

@@ -369,10 +369,10 @@ def txn_json(result: TxnResult) -> dict[str, Any]:
     The results of the individual operations are left out if the store has omitted any of their
     data.
     """
-    said: dict[str, Any] = {"succeeded": result.succeeded, "revision": result.revision}
+    fields: dict[str, Any] = {"succeeded": result.succeeded, "revision": result.revision}
     if not result.results_omitted and not any(map(_lacks_values, result.results)):
-        said["results"] = [_result_json(each) for each in result.results]
-    return said
+        fields["results"] = [_result_json(each) for each in result.results]
+    return fields
 
 
 def _lacks_values(result: OperationResult) -> bool:
@@ -475,7 +475,7 @@ def watch_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
         events, through = watch.take()
         return {"from": first, "events": events, "through": through}
 
-    return {"watch": CallHandler(ask, lambda said: said, reads=True)}
+    return {"watch": CallHandler(ask, lambda fields: fields, reads=True)}
 
 
 # -- Lease and lock operations, and their format in a history
@@ -517,7 +517,7 @@ def lock_handlers(resources: OpenResources) -> Mapping[str, CallHandler]:
         "put_leased": CallHandler(leases.put, _written_json),
         "acquire": CallHandler(locks.acquire, lambda granted: granted),
         "hold": CallHandler(locks.hold, lambda held: {"held": held}, reads=True),
-        "release": CallHandler(locks.release, lambda said: said),
+        "release": CallHandler(locks.release, lambda fields: fields),
         "check_fence": CallHandler(locks.check_fence, lambda held: {"held": held}, reads=True),
         "fenced_put": CallHandler(locks.put, _written_json),
         "locked_add": CallHandler(locks.add, lambda written: written),

@@ -45,17 +45,17 @@ class Recipe(Workload):
     def setup(self) -> Script:
         yield Call("quota_open", QUOTA, {"region": REGIONS[0], "total": TOTAL})
 
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         names = (f"{number}-{each}" for each in count())
         for visits in count():
             show = f"{SEATS_PREFIX}/{visits // GUESTS}"
             if visits % GUESTS == 0:
                 yield Call("seats_open", show, {"seats": SEATS})
-            yield from _visit(show, next(names), chance)
+            yield from _visit(show, next(names), rng)
             for _ in range(SPENDS):
-                yield _spend(next(names), chance)
-            if chance.random() < ERRANDS_SHARE:
-                yield from _errands(number, names, chance)
+                yield _spend(next(names), rng)
+            if rng.random() < ERRANDS_SHARE:
+                yield from _errands(number, names, rng)
 
     def finals(self) -> Script:
         for _ in range(ENDINGS):
@@ -75,9 +75,9 @@ class Recipe(Workload):
         ]
 
 
-def _visit(show: str, guest: str, chance: Random) -> Script:
+def _visit(show: str, guest: str, rng: Random) -> Script:
     """Book a seat for a guest, then cancel the booking. Stop if a call does not succeed."""
-    for _ in range(chance.randint(1, 2)):  # sometimes book twice, to test idempotency
+    for _ in range(rng.randint(1, 2)):  # sometimes book twice, to test idempotency
         answer = yield Call("seats_take", show, {"guest": guest})
         if not answer.ok:
             return
@@ -85,15 +85,15 @@ def _visit(show: str, guest: str, chance: Random) -> Script:
         yield Call("seats_give_back", show, {"guest": guest})
 
 
-def _spend(request: str, chance: Random) -> Call:
-    region = chance.choice(REGIONS)
-    if chance.random() < 0.1:  # return quota to the pool only rarely, so regions keep some
+def _spend(request: str, rng: Random) -> Call:
+    region = rng.choice(REGIONS)
+    if rng.random() < 0.1:  # return quota to the pool only rarely, so regions keep some
         return Call("quota_give_back", QUOTA, {"region": region, "amount": 1})
-    amount = chance.randint(1, MOST)
+    amount = rng.randint(1, MOST)
     return Call("quota_spend", QUOTA, {"region": region, "amount": amount, "request": request})
 
 
-def _errands(number: int, names: Iterator[str], chance: Random) -> Script:
-    for _ in range(chance.randint(1, 3)):
-        yield Call("queue_add", QUEUE, {"of": chance.choice(QUEUE_KEYS), "item": next(names)})
+def _errands(number: int, names: Iterator[str], rng: Random) -> Script:
+    for _ in range(rng.randint(1, 3)):
+        yield Call("queue_add", QUEUE, {"of": rng.choice(QUEUE_KEYS), "item": next(names)})
     yield Call("queue_work", QUEUE, {"worker": f"{number}"})

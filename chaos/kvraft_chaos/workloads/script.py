@@ -56,7 +56,7 @@ class Workload(ABC):
         yield from ()
 
     @abstractmethod
-    def script(self, number: int, chance: Random) -> Script:
+    def script(self, number: int, rng: Random) -> Script:
         """Yield the calls of the client with this number, until the run stops the generator."""
 
     def finals(self) -> Script:

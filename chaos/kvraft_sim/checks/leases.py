@@ -193,10 +193,10 @@ class LeaseChecks:
             wait = self.waiting.pop(change.place_id, None)
             if wait is not None and change.kind is LockRequestState.ENDED:
                 self._check_late("waiter-late", change.key, wait)
-        for place in self.model.places:
-            wait_ms = None if place.tokens else place.request.wait_ms
-            if wait_ms is not None and place.number not in self.waiting:
-                self.waiting[place.number] = self._begin(wait_ms)
+        for record in self.model.lock_requests:
+            wait_ms = None if record.tokens else record.request.wait_ms
+            if wait_ms is not None and record.number not in self.waiting:
+                self.waiting[record.number] = self._begin(wait_ms)
 
     def _begin(self, limit_ms: int) -> ExpiryTimer:
         return ExpiryTimer(limit_ms, self.applied_log.now(), self.availability.excused)
@@ -229,8 +229,8 @@ class LeaseChecks:
         """
         for lease_id, (_, timed) in self.live.items():
             self._check_late("lease-late", lease_id, timed)
-        for place, timed in self.waiting.items():
-            self._check_late("waiter-late", place, timed)
+        for number, timed in self.waiting.items():
+            self._check_late("waiter-late", number, timed)
         for lease_id, endings in self.ended.items():
             for acked in self.acked.get(lease_id, ()):
                 end = next((each for each in endings if each.index > acked.index), None)

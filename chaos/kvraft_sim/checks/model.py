@@ -38,10 +38,14 @@ class ModelChecks:
     def on_applied(self, applied: AppliedEntry) -> None:
         """Compare an entry's results and changes with those of the reference model."""
         model, commands = self.model, applied.entry.commands
-        told = model.apply(applied.index, applied.entry)
-        came = map(without_messages, applied.results)
+        expected = model.apply(applied.index, applied.entry)
+        actual = map(without_messages, applied.results)
         for kind, ours, models in (
-            ("wrong-result", zip(commands, came, strict=True), zip(commands, told, strict=True)),
+            (
+                "wrong-result",
+                zip(commands, actual, strict=True),
+                zip(commands, expected, strict=True),
+            ),
             ("wrong-revision", applied.revisions, model.revisions),
             ("wrong-events", applied.changes, model.changes),
             ("wrong-lock-changes", applied.lock_changes, model.lock_changes),
@@ -81,7 +85,7 @@ class ModelChecks:
         for what, ours, models in (
             ("keys", list(entries), [model.entries[key] for key in sorted(model.entries)]),
             ("leases", leases, sorted(model.leases)),
-            ("places", [len(state.locks)], [len(model.places)]),
+            ("places", [len(state.locks)], [len(model.lock_requests)]),
             ("sessions", [len(state.sessions)], [len(model.identities.sessions)]),
             ("compaction floor", [state.history.floor], [model.floor]),
             ("oldest revision", [state.history.compacted_revision], [model.compacted]),

@@ -52,7 +52,7 @@ class _OpenWatch:
     asking: ArrivedRequest
     watcher: Watcher
     until: float
-    told: Subscription | None = None
+    subscription: Subscription | None = None
 
 
 def _rights_at(node: SimulatedNode) -> int:
@@ -65,7 +65,7 @@ class AccessFrontend:
     def __init__(self, world: World, model: ModelChecks) -> None:
         self._world, self._model, self._count = world, model, world.shared.count
         self._checks = AccessChecks(world.shared, model.model)
-        self._chance = RandomStream(world.shared.seed, "access frontend")
+        self._rng = RandomStream(world.shared.seed, "access frontend")
         self._served: dict[str, ServedNode] = {}
         world.shared.process_ended.append(self._on_process_end)
 
@@ -151,7 +151,7 @@ class AccessFrontend:
             )
         except CallError:
             return
-        self._later(node, self._chance.between(0.1, 2 * TIMEOUT), waiter.close)
+        self._later(node, self._rng.between(0.1, 2 * TIMEOUT), waiter.close)
 
     # -- Reads
 
@@ -219,7 +219,7 @@ class AccessFrontend:
             )
             self._checks.served(asking, first, _rights_at(node))
             watch = _OpenWatch(node, asking, watcher, until)
-            watch.told = None if start is None else self._subscription(spec, start - 1)
+            watch.subscription = None if start is None else self._subscription(spec, start - 1)
             self._poll(watch, spec)
 
         self._begin(served, asking, first, run)
@@ -232,8 +232,8 @@ class AccessFrontend:
         """Read all messages. The node's rights must allow the watch for as long as it is open."""
         watcher, asking, now = watch.watcher, watch.asking, _rights_at(watch.node)
         while message := watcher.take():
-            watch.told = watch.told or self._subscription(spec, message.revision)
-            watch.told.received(message.changes, message.revision)
+            watch.subscription = watch.subscription or self._subscription(spec, message.revision)
+            watch.subscription.received(message.changes, message.revision)
             for _ in message.changes:
                 self._count("watch_events")
             if message.changes:
@@ -242,9 +242,9 @@ class AccessFrontend:
             self._checks.served(asking, now, now, "revoked-watch-open")
             is_over = self._world.now > watch.until
             step = watcher.close if is_over else partial(self._poll, watch, spec)
-            self._later(watch.node, self._chance.between(*POLL), step)
+            self._later(watch.node, self._rng.between(*POLL), step)
         elif ended.reason in DENIALS:
             self._count("watches_revoked")
             self._checks.refused(asking, asking.local, ended.reason)
-            if watch.told is not None:  # a client that resumes the watch must miss no event
-                watch.told.received([], ended.resume_revision - 1)
+            if watch.subscription is not None:  # a client that resumes the watch must miss no event
+                watch.subscription.received([], ended.resume_revision - 1)

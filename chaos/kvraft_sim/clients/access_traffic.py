@@ -27,7 +27,7 @@ SECRETS = 40
 class AccessCommands:
     """Draws valid commands that are likely to concern the users and roles of `model`."""
 
-    chance: RandomStream
+    rng: RandomStream
     model: Model
     keys: Sequence[bytes]
     locks: Sequence[bytes]
@@ -49,93 +49,93 @@ class AccessCommands:
             if name not in access.users and role in access.roles
         ]
         absent: list[AccessCommand] = [*roles, *users]
-        return self.chance.pick(absent) if absent else None
+        return self.rng.pick(absent) if absent else None
 
     def change(self) -> AccessCommand:
         """Return a random change of users, roles, credentials, quotas or the access mode. Most
         changes succeed, and leave access control on.
         """
-        chance = self.chance
-        if chance.happens(0.8) and (absent := self.missing()):
+        rng = self.rng
+        if rng.happens(0.8) and (absent := self.missing()):
             return absent
-        if self.model.access.mode != Mode.ON and chance.happens(0.3):
-            return a.SetAccess(Mode.ON, for_root=chance.happens(0.2))
+        if self.model.access.mode != Mode.ON and rng.happens(0.3):
+            return a.SetAccess(Mode.ON, for_root=rng.happens(0.2))
         draws: tuple[Callable[[], AccessCommand], ...] = (
             *(self._set_role, self._change_role) * 4,
             *(self._change_roles_of_user, self._change_credentials) * 3,
             self._enable,
             self._add_or_delete,
             self._set_quota,
-            lambda: a.SetAccess(chance.pick(MODES)),
+            lambda: a.SetAccess(rng.pick(MODES)),
         )
-        return chance.pick(draws)()
+        return rng.pick(draws)()
 
     def grants(self) -> tuple[Grant, ...]:
         """Return adjacent grants that cover most keys and lock names, with some gaps."""
-        chance, grants = self.chance, []
+        rng, grants = self.rng, []
         for verb, names in (Verb.READ, self.keys), (Verb.WRITE, self.keys), (Verb.LOCK, self.locks):
-            edges: list[bytes | None] = [b"", *sorted(chance.sample(names, 2)), None]
+            edges: list[bytes | None] = [b"", *sorted(rng.sample(names, 2)), None]
             parts = [Grant(verb, start or b"", end) for start, end in pairwise(edges)]
-            grants += [part for part in parts if chance.happens(GRANTED)]
+            grants += [part for part in parts if rng.happens(GRANTED)]
         return tuple(grants)
 
     def _grant(self) -> Grant:
-        chance = self.chance
-        if chance.happens(0.1):
-            return Grant(chance.pick((Verb.SEE, Verb.OPERATE, Verb.OPERATE, Verb.ADMIN)))
-        verb = chance.pick((Verb.READ, Verb.WRITE, Verb.LOCK))
-        name = chance.pick(self.locks if verb == Verb.LOCK else self.keys)
+        rng = self.rng
+        if rng.happens(0.1):
+            return Grant(rng.pick((Verb.SEE, Verb.OPERATE, Verb.OPERATE, Verb.ADMIN)))
+        verb = rng.pick((Verb.READ, Verb.WRITE, Verb.LOCK))
+        name = rng.pick(self.locks if verb == Verb.LOCK else self.keys)
         others = Grant(verb, name), Grant(verb, b"\0", name)
-        return chance.pick((Grant.of_key(verb, name), Grant.of_prefix(verb, name), *others))
+        return rng.pick((Grant.of_key(verb, name), Grant.of_prefix(verb, name), *others))
 
     def _set_role(self) -> a.SetRole:
-        return a.SetRole(self.chance.pick(self.roles), self.grants(), self.chance.happens(0.05))
+        return a.SetRole(self.rng.pick(self.roles), self.grants(), self.rng.happens(0.05))
 
     def _change_role(self) -> a.ChangeRole:
-        chance, name = self.chance, self.chance.pick(self.roles)
+        rng, name = self.rng, self.rng.pick(self.roles)
         present = sorted(self.model.access.roles.get(name, ()), key=repr)
-        revoked = chance.pick(present) if present and chance.happens(0.8) else self._grant()
-        return a.ChangeRole(name, (self._grant(),) * chance.below(2), (revoked,))
+        revoked = rng.pick(present) if present and rng.happens(0.8) else self._grant()
+        return a.ChangeRole(name, (self._grant(),) * rng.below(2), (revoked,))
 
     def _change_roles_of_user(self) -> a.ChangeUser:
-        chance, name = self.chance, self.chance.pick(self.users)
+        rng, name = self.rng, self.rng.pick(self.users)
         user = self.model.access.users.get(name)
-        granted = chance.pick(sorted(BUILT_IN) if chance.happens(0.15) else self.roles)
-        held = sorted(user.roles) if user and chance.happens(0.95) else self.roles
-        revoked = chance.sample(held, min(len(held), chance.integer(1, 2)))
+        granted = rng.pick(sorted(BUILT_IN) if rng.happens(0.15) else self.roles)
+        held = sorted(user.roles) if user and rng.happens(0.95) else self.roles
+        revoked = rng.sample(held, min(len(held), rng.integer(1, 2)))
         return a.ChangeUser(name, grant_roles=(granted,), revoke_roles=tuple(revoked))
 
     def _change_credentials(self) -> AccessCommand:
-        chance, name = self.chance, self.chance.pick(self.users)
+        rng, name = self.rng, self.rng.pick(self.users)
         user = self.model.access.users.get(name)
         ids = [proof.credential_id for proof in user.proofs] if user else []
-        digest = a.token_digest(b"secret %d" % chance.below(SECRETS))
-        certificate = (name if chance.happens(0.9) else chance.pick(self.users),)
+        digest = a.token_digest(b"secret %d" % rng.below(SECRETS))
+        certificate = (name if rng.happens(0.9) else rng.pick(self.users),)
         changes: tuple[AccessCommand, ...] = (
             *(a.AddToken(name, digest),) * 2,
-            *(a.RevokeToken(chance.pick(ids[1:] or [1])),) * 2,
+            *(a.RevokeToken(rng.pick(ids[1:] or [1])),) * 2,
             a.ChangeUser(name, password=a.Password(b"salt", digest)),
             a.ChangeUser(name, remove_password=True),
             a.ChangeUser(name, remove_certificates=certificate),
             a.ChangeUser(name, add_certificates=certificate),
             a.ChangeUser(name, add_certificates=certificate, remove_certificates=certificate),
         )
-        return chance.pick(changes)
+        return rng.pick(changes)
 
     def _enable(self) -> a.ChangeUser:
         users = self.model.access.users
         disabled = [name for name in self.users if name in users and not users[name].enabled]
-        return a.ChangeUser(self.chance.pick(disabled or self.users), enabled=bool(disabled))
+        return a.ChangeUser(self.rng.pick(disabled or self.users), enabled=bool(disabled))
 
     def _add_or_delete(self) -> AccessCommand:
-        chance = self.chance
-        name, role = chance.pick(self.users), chance.pick(self.roles)
+        rng = self.rng
+        name, role = rng.pick(self.users), rng.pick(self.roles)
         changes = a.AddUser(name, (role,), (name,)), a.DeleteUser(name), a.DeleteRole(role)
-        return changes[chance.below(len(changes))]
+        return changes[rng.below(len(changes))]
 
     def _set_quota(self) -> a.SetQuota:
-        chance, present = self.chance, sorted(self.model.quotas.limits)
-        if present and chance.happens(0.4):
-            return a.SetQuota(chance.pick(present))
-        max_keys, max_bytes = chance.pick((None, 0, 1, 2, 4)), chance.pick((None, 8, 20, 90))
-        return a.SetQuota(chance.pick((b"", *self.keys)), max_keys, max_bytes)
+        rng, present = self.rng, sorted(self.model.quotas.limits)
+        if present and rng.happens(0.4):
+            return a.SetQuota(rng.pick(present))
+        max_keys, max_bytes = rng.pick((None, 0, 1, 2, 4)), rng.pick((None, 8, 20, 90))
+        return a.SetQuota(rng.pick((b"", *self.keys)), max_keys, max_bytes)

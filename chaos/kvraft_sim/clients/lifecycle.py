@@ -101,8 +101,8 @@ class Clients:
     def _start(self, name: str) -> None:
         world = self._world
         self._lives += 1
-        chance = RandomStream(self._seed, f"client {name} {self._lives}")
-        process = ClientProcess(name, world.scheduler, world.front, chance)
+        rng = RandomStream(self._seed, f"client {name} {self._lives}")
+        process = ClientProcess(name, world.scheduler, world.front, rng)
         window = self._records.bounds.apply.session_window
         sending = MutationSender(
             process, self.tally, self._notebooks[name], now=lambda: world.now, window=window
@@ -121,8 +121,8 @@ class Clients:
         random number stream.
         """
         world = self._world
-        chance = RandomStream(self._seed, f"locks {name} {self._lives}")
-        process = ClientProcess(name, world.scheduler, world.front, chance)
+        rng = RandomStream(self._seed, f"locks {name} {self._lives}")
+        process = ClientProcess(name, world.scheduler, world.front, rng)
         window = self._records.bounds.apply.session_window
         kept, open_locks = self._lock_notes[name]
         sending = MutationSender(
@@ -185,17 +185,19 @@ class Clients:
         world = self._world
         marks = [self._bookmarks[name] for name in self._running]
         end = world.now + LEVEL
-        while not all(self._is_told(mark) for mark in marks) and world.now < end:
+        while not all(self._has_caught_up(mark) for mark in marks) and world.now < end:
             world.run(0.1)
         for mark in marks:
-            if mark.told is None or mark.position is None or mark.position.through is None:
+            if mark.subscription is None or mark.position is None or mark.position.through is None:
                 world.invariants.report("watch-behind", "a watch never began")
             else:
-                mark.told.check_end(mark.position.through)
+                mark.subscription.check_end(mark.position.through)
 
-    def _is_told(self, mark: Bookmark) -> bool:
+    def _has_caught_up(self, mark: Bookmark) -> bool:
         through = None if mark.position is None else mark.position.through
-        return mark.told is not None and through is not None and through >= self.model.newest
+        return (
+            mark.subscription is not None and through is not None and through >= self.model.newest
+        )
 
 
 def check_sums(model: ModelChecks, applied: AppliedEntry) -> None:

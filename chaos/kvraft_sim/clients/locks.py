@@ -116,13 +116,13 @@ class ServedAcquisition:
         if asked == self._asked:
             self.close()
 
-    def _answer(self, said: News | RequestFailure) -> None:
+    def _answer(self, news: News | RequestFailure) -> None:
         done, self._done = self._done, None
         assert done is not None
-        if isinstance(said, RequestFailure):
-            done(said)
+        if isinstance(news, RequestFailure):
+            done(news)
         else:
-            done(Reply(said, self._node.name, self._store.term, self._store.machine.store.index))
+            done(Reply(news, self._node.name, self._store.term, self._store.machine.store.index))
 
 
 def acquiring(command: Acquire) -> Serve[CallResult[News]]:
@@ -193,7 +193,7 @@ ATTEMPT_S = 1.5
 """Time limit of one request, in seconds."""
 AGAIN = (0.1, 0.5)
 """Range of polling intervals, in seconds, for a client that waits for a lock without a stream."""
-KEEP_LOOK_S = 0.3
+KEEP_POLL_S = 0.3
 """Maximum delay, in seconds, until the task that renews a lease notices that the client no longer
 needs the lease.
 """
@@ -253,24 +253,24 @@ class LockHolder:
         policy = Acquisition(begun, wait_s=wait_s, patience_s=patience, own_ttl_s=ttl_s)
         ask = self._ask_on_stream if streamed else self._ask
         while True:
-            said = await ask(command, begun, begun + patience, policy)
-            if isinstance(said, Refused):
+            news = await ask(command, begun, begun + patience, policy)
+            if isinstance(news, Refused):
                 self._notebook.open.pop(command.key, None)
                 return None
-            if said is not None:
-                self._keep_own(command, said, begun)
-                step = policy.answered(_word(said), self._now())
+            if news is not None:
+                self._keep_own(command, news, begun)
+                step = policy.answered(_word(news), self._now())
                 if step is Step.HOLD:
-                    tokens = tuple(each.token for each in said.fences)
+                    tokens = tuple(each.token for each in news.fences)
                     self._model.check_tokens(command.key, tokens)
-                    return Held(command, said.fences, said.lease_id)
+                    return Held(command, news.fences, news.lease_id)
                 if step is not Step.FOLLOW:
                     self._notebook.open.pop(command.key, None)
                     return None
             if self._now() >= begun + patience:
                 return None
-            if said is None or not streamed:
-                await self.process.sleep(self.process.chance.between(*AGAIN))
+            if news is None or not streamed:
+                await self.process.sleep(self.process.rng.between(*AGAIN))
 
     async def _ask(
         self, command: Acquire, _begun: float, until: float, _policy: Acquisition
@@ -289,24 +289,24 @@ class LockHolder:
         in the queue. Return None if the stream breaks or the wait times out.
         """
         serve, limit = acquiring(command), max(0.1, min(ATTEMPT_S, until - self._now()))
-        came = await self.process.call(Effect.REPEATABLE, serve, limit)
-        if not isinstance(came, Answered):
+        outcome = await self.process.call(Effect.REPEATABLE, serve, limit)
+        if not isinstance(outcome, Answered):
             return None
-        said, node = came.reply.value, came.reply.node
-        while not isinstance(said, Refused) and (
-            said is None or said.standing is LockRequestState.QUEUED
+        news, node = outcome.reply.value, outcome.reply.node
+        while not isinstance(news, Refused) and (
+            news is None or news.standing is LockRequestState.QUEUED
         ):
-            if said is not None:
-                policy.answered(_word(said), self._now())
-                self._keep_own(command, said, begun)
+            if news is not None:
+                policy.answered(_word(news), self._now())
+                self._keep_own(command, news, begun)
             if self._now() >= until:
                 await self.process.ask(node, hanging_up(command), ATTEMPT_S)
                 return None
-            told = await self.process.ask(node, following(command), ATTEMPT_S)
-            if not isinstance(told, Reply):
+            response = await self.process.ask(node, following(command), ATTEMPT_S)
+            if not isinstance(response, Reply):
                 return None
-            said = told.value
-        return said
+            news = response.value
+        return news
 
     async def confirm(self, held: Held) -> bool:
         """Tell the server that the client has received a lock grant. Return False if the server
@@ -316,8 +316,8 @@ class LockHolder:
         sent = await self._sending.without_identity(confirm, Effect.REPEATABLE, ATTEMPT_S)
         if sent is None:
             return True
-        told = sent.result
-        return isinstance(told, AcquireResult) and told.standing is LockRequestState.GRANTED
+        response = sent.result
+        return isinstance(response, AcquireResult) and response.standing is LockRequestState.GRANTED
 
     async def release(self, command: Acquire, *, by: Fence | None = None) -> bool:
         """Release the locks or cancel the wait, and revoke the lease if the request created one.
@@ -348,8 +348,8 @@ class LockHolder:
         self._begin_keeping(lease_id, ttl_ms, sent.sent_at)
         return lease_id
 
-    def _keep_own(self, command: Acquire, said: AcquireResult, begun: float) -> None:
-        ttl_ms, lease_id = command.ttl_ms, said.lease_id
+    def _keep_own(self, command: Acquire, news: AcquireResult, begun: float) -> None:
+        ttl_ms, lease_id = command.ttl_ms, news.lease_id
         if ttl_ms is None or not lease_id or lease_id in self._kept:
             return
         if command.key in self._earlier:
@@ -359,11 +359,15 @@ class LockHolder:
 
     async def _revive(self, lease_id: int) -> None:
         sent_at = self._now()
-        came = await self._sending.without_identity(
+        outcome = await self._sending.without_identity(
             LeaseKeepAlive(lease_id), Effect.REPEATABLE, ATTEMPT_S
         )
-        if came is not None and isinstance(came.result, LeaseResult) and not self.keeps(lease_id):
-            self._begin_keeping(lease_id, came.result.ttl_ms, sent_at)
+        if (
+            outcome is not None
+            and isinstance(outcome.result, LeaseResult)
+            and not self.keeps(lease_id)
+        ):
+            self._begin_keeping(lease_id, outcome.result.ttl_ms, sent_at)
 
     def _begin_keeping(self, lease_id: int, ttl_ms: int, sent_at: float) -> None:
         self._kept[lease_id] = None
@@ -376,7 +380,7 @@ class LockHolder:
         while lease_id in self._kept and clock.state(now()) is not LeaseState.LOST:
             wait = clock.next_renewal() - now()
             if wait > 0:
-                await self.process.sleep(min(wait, KEEP_LOOK_S) + 1e-4)
+                await self.process.sleep(min(wait, KEEP_POLL_S) + 1e-4)
             else:
                 await self._renew(clock, lease_id)
         self.stop_renewing(lease_id)
@@ -384,13 +388,13 @@ class LockHolder:
     async def _renew(self, clock: LeaseClock, lease_id: int) -> None:
         now, renewal = self._now, LeaseKeepAlive(lease_id)
         limit = max(0.01, min(clock.attempt_s, clock.remaining_s(now())))
-        came = await self._sending.without_identity(renewal, Effect.REPEATABLE, limit, limit)
-        if came is None:
+        outcome = await self._sending.without_identity(renewal, Effect.REPEATABLE, limit, limit)
+        if outcome is None:
             clock.renewal_failed(now())
-        elif isinstance(came.result, LeaseResult):
-            ttl_ms = came.result.ttl_ms
-            clock.renewed(came.sent_at, ttl_ms / 1000.0, now())
-            self._leases.acknowledged(lease_id, ttl_ms, came.sent_true, came.index)
+        elif isinstance(outcome.result, LeaseResult):
+            ttl_ms = outcome.result.ttl_ms
+            clock.renewed(outcome.sent_at, ttl_ms / 1000.0, now())
+            self._leases.acknowledged(lease_id, ttl_ms, outcome.sent_true, outcome.index)
         else:
             clock.ended()
 
@@ -398,9 +402,9 @@ class LockHolder:
         """Send a write with fencing tokens. The write randomly uses a session, an idempotency key,
         or no deduplication.
         """
-        chance = self.process.chance
-        seconds = chance.between(0.5, 3.0)
-        match chance.below(4):
+        rng = self.process.rng
+        seconds = rng.between(0.5, 3.0)
+        match rng.below(4):
             case 0 if fences:
                 whole = Request(mutation, fences=fences)
                 return await self._sending.without_identity(whole, Effect.MUTATION, seconds)
@@ -414,15 +418,15 @@ class LockHolder:
         return list(self._notebook.open.values())
 
 
-def _word(said: AcquireResult) -> ClientState:
+def _word(news: AcquireResult) -> ClientState:
     """Convert a lock response from the server's type to the client library's type."""
-    if said.standing is LockRequestState.QUEUED:
-        return Queued(said.place, said.position, said.holders, said.lease_id)
-    if said.standing is LockRequestState.GRANTED:
-        fences = tuple((each.lock, each.token) for each in said.fences)
-        return Granted(said.place, fences, said.lease_id)
-    assert said.ending is not None, "ended for a reason"
-    return Ending[said.ending.name]
+    if news.standing is LockRequestState.QUEUED:
+        return Queued(news.place, news.position, news.holders, news.lease_id)
+    if news.standing is LockRequestState.GRANTED:
+        fences = tuple((each.lock, each.token) for each in news.fences)
+        return Granted(news.place, fences, news.lease_id)
+    assert news.ending is not None, "ended for a reason"
+    return Ending[news.ending.name]
 
 
 # -- A mix of correct and incorrect uses
@@ -482,7 +486,7 @@ class LockWorkload:
         """
         self._holder = holder
         self._process = holder.process
-        self._chance = holder.process.chance
+        self._rng = holder.process.rng
         self._life = life
         self._kinds = kinds
         self._number = 0
@@ -509,19 +513,19 @@ class LockWorkload:
         self._holder.crash()
 
     async def _work(self, owner: bytes) -> None:
-        chance = self._chance
+        rng = self._rng
         while not self._stopped and not await self._guard():
-            await self._process.sleep(chance.between(*PAUSE))
+            await self._process.sleep(rng.between(*PAUSE))
         while not self._stopped:
-            await self._process.sleep(chance.between(*PAUSE))
-            await self._doings[chance.pick(self._kinds)](owner)
+            await self._process.sleep(rng.between(*PAUSE))
+            await self._doings[rng.pick(self._kinds)](owner)
 
     async def _guard(self) -> bool:
         """Configure the key prefixes that require a lock for writing, and return whether this
         succeeded. Clients must do this before they increment the shared counter.
         """
-        told = [await self._holder.write(each, ()) for each in GUARDS]
-        return all(each is not None and isinstance(each.result, GuardResult) for each in told)
+        response = [await self._holder.write(each, ()) for each in GUARDS]
+        return all(each is not None and isinstance(each.result, GuardResult) for each in response)
 
     async def _come_back(self, command: Acquire) -> None:
         """Resume a lock request that the client made before it restarted.
@@ -535,21 +539,21 @@ class LockWorkload:
             await self._holder.release(command)
 
     async def _exclusive(self, owner: bytes) -> None:
-        await self._use((self._chance.pick(LOCKS),), owner)
+        await self._use((self._rng.pick(LOCKS),), owner)
 
     async def _shared(self, owner: bytes) -> None:
-        await self._use((self._chance.pick(LOCKS),), owner, LockMode.SHARED)
+        await self._use((self._rng.pick(LOCKS),), owner, LockMode.SHARED)
 
     async def _counted(self, owner: bytes) -> None:
         await self._use((COUNTED,), owner, LockMode.COUNTED, CAPACITY)
 
     async def _all(self, owner: bytes) -> None:
-        names = tuple(sorted(self._chance.sample(LOCKS, 2 + self._chance.below(2))))
+        names = tuple(sorted(self._rng.sample(LOCKS, 2 + self._rng.below(2))))
         await self._use(names, owner)
 
     async def _nested(self, owner: bytes) -> None:
         """Take two locks one after the other in random order, which can cause a deadlock."""
-        first, second = self._chance.sample(LOCKS, 2)
+        first, second = self._rng.sample(LOCKS, 2)
         held = await self._take((first,), owner)
         if held is not None:
             await self._use((second,), owner)
@@ -557,9 +561,9 @@ class LockWorkload:
 
     async def _cancelled(self, owner: bytes) -> None:
         """Request a lock and cancel the request. The cancellation may reach the server first."""
-        command = await self._command((self._chance.pick(LOCKS),), owner)
+        command = await self._command((self._rng.pick(LOCKS),), owner)
         self._process.begin(self._ignore(command))
-        await self._process.sleep(self._chance.spread(0.0001, 0.3))
+        await self._process.sleep(self._rng.spread(0.0001, 0.3))
         await self._holder.release(command)
 
     async def _ignore(self, command: Acquire) -> None:
@@ -569,23 +573,23 @@ class LockWorkload:
         """Lock a key that requires its own lock for writing, and then modify the key. Some writes
         are transactions that also write a second such key without holding its lock.
         """
-        key = self._chance.pick(GUARDED)
+        key = self._rng.pick(GUARDED)
         held = await self._take((key,), owner)
         if held is None:
             return
-        other = self._chance.pick(GUARDED)
+        other = self._rng.pick(GUARDED)
         whole = Txn(None, (Put(key, b"1"), Put(other, b"1"))) if other != key else Delete(key)
-        await self._holder.write(self._chance.pick((Put(key, b"0"), whole)), held.fences)
+        await self._holder.write(self._rng.pick((Put(key, b"0"), whole)), held.fences)
         await self._let_go(held)
 
     async def _unfenced(self, _owner: bytes) -> None:
-        await self._holder.write(Put(self._chance.pick((COUNTER, *GUARDED)), b"-1"), ())
+        await self._holder.write(Put(self._rng.pick((COUNTER, *GUARDED)), b"-1"), ())
 
     async def _stale(self, owner: bytes) -> None:
         """Write with the fencing token of a shared lock or of an already released lock. The server
         must reject the write.
         """
-        mode = self._chance.pick((LockMode.SHARED, LockMode.EXCLUSIVE))
+        mode = self._rng.pick((LockMode.SHARED, LockMode.EXCLUSIVE))
         held = await self._take((COUNTER_LOCK,), owner, mode)
         if held is None:
             return
@@ -598,7 +602,7 @@ class LockWorkload:
 
     async def _borrowed(self, owner: bytes) -> None:
         """Write with a fencing token that belongs to a different lock."""
-        held = await self._take((self._chance.pick(LOCKS),), owner)
+        held = await self._take((self._rng.pick(LOCKS),), owner)
         if held is not None:
             fences = tuple(Fence(COUNTER_LOCK, each.token) for each in held.fences)
             await self._holder.write(Put(COUNTER, b"-1"), fences)
@@ -618,8 +622,8 @@ class LockWorkload:
             entry = seen.reply.value
             if self._draw(0.12):
                 self._holder.stop_renewing(held.lease_id)
-                await self._process.sleep(self._chance.between(1.0, 4.5))
-            await self._process.sleep(self._chance.random() * 0.1)
+                await self._process.sleep(self._rng.between(1.0, 4.5))
+            await self._process.sleep(self._rng.random() * 0.1)
             value = 1 if entry is None else int(entry.value) + 1
             await self._holder.write(Put(COUNTER, str(value).encode()), held.fences)
         await self._let_go(held)
@@ -654,34 +658,34 @@ class LockWorkload:
                 self._holder.stop_renewing(held.lease_id)
             return
         await self._holder.confirm(held)
-        await self._process.sleep(self._chance.between(*HOLD))
+        await self._process.sleep(self._rng.between(*HOLD))
         await self._let_go(held)
 
     async def _let_go(self, held: Held) -> None:
-        by = self._chance.pick(held.fences) if self._draw(0.1) else None
+        by = self._rng.pick(held.fences) if self._draw(0.1) else None
         await self._holder.release(held.command, by=by)
         if held.command.ttl_ms is not None:
             self._holder.stop_renewing(held.lease_id)
 
     async def _command(self, names: tuple[bytes, ...], owner: bytes) -> Acquire:
-        chance = self._chance
+        rng = self._rng
         self._number += 1
         key = f"{self._process.name}/{self._life}/{self._number}".encode()
-        ttl_ms: int | None = chance.integer(*TTL_MS)
+        ttl_ms: int | None = rng.integer(*TTL_MS)
         lease_id: int | None = None
         if self._draw(SHARED_LEASE):
             if self._lease is None or not self._holder.keeps(self._lease) or self._draw(0.1):
-                self._lease = await self._holder.grant(chance.integer(*TTL_MS))
+                self._lease = await self._holder.grant(rng.integer(*TTL_MS))
             if self._lease is not None:
                 lease_id, ttl_ms = self._lease, None
-        wait_ms: int | None = chance.integer(*WAIT_MS) if self._draw(0.6) else None
+        wait_ms: int | None = rng.integer(*WAIT_MS) if self._draw(0.6) else None
         if self._draw(TRIES):
             wait_ms = 0
         owner = b"" if self._draw(NO_OWNER) else owner
         return Acquire(key, names, lease_id=lease_id, ttl_ms=ttl_ms, owner=owner, wait_ms=wait_ms)
 
     def _patience(self) -> float:
-        return self._chance.between(*PATIENCE)
+        return self._rng.between(*PATIENCE)
 
     def _draw(self, share: float) -> bool:
-        return self._chance.happens(share)
+        return self._rng.happens(share)

@@ -27,7 +27,7 @@ from kvraft.core.format.conditions import Condition
 from kvraft.core.format.results import Replayed, Resolved, Result, SessionResult
 from kvraft_client._policy.failures import Effect, Outcome
 from kvraft_client._policy.request_ids import REOPENINGS, SessionIdentity, Sessions, Ticket
-from kvraft_sim.cluster.applied_log import MutationTally, PendingMutation, first_told
+from kvraft_sim.cluster.applied_log import MutationTally, PendingMutation, first_result
 from kvraft_sim.cluster.client_process import RESEND_S, Answered, ClientProcess, Failed
 from kvraft_sim.cluster.handlers import MutationResult, identified, mutate
 
@@ -151,17 +151,17 @@ class MutationSender:
         return self._settle(asked, await self._process.once(mutate(command), seconds))
 
     def _settle(
-        self, asked: PendingMutation, came: Answered[MutationResult] | Failed
+        self, asked: PendingMutation, outcome: Answered[MutationResult] | Failed
     ) -> Sent | None:
-        if isinstance(came, Failed):
-            self._tally.fail(asked, unknown=came.outcome is Outcome.UNKNOWN)
+        if isinstance(outcome, Failed):
+            self._tally.fail(asked, unknown=outcome.outcome is Outcome.UNKNOWN)
             return None
-        return self._tell(asked, came)
+        return self._record(asked, outcome)
 
-    def _tell(self, asked: PendingMutation, came: Answered[MutationResult]) -> Sent | None:
-        told = came.reply.value
-        self._tally.finish(asked, told.result, came.reply.index)
-        return _sent(came)
+    def _record(self, asked: PendingMutation, outcome: Answered[MutationResult]) -> Sent | None:
+        response = outcome.reply.value
+        self._tally.finish(asked, response.result, outcome.reply.index)
+        return _sent(outcome)
 
     async def in_session(
         self,
@@ -173,10 +173,10 @@ class MutationSender:
         """Send a mutation in the current session. If its outcome is unknown, remember the mutation
         so that the client can query the outcome later.
         """
-        came = await self.next_in_session(mutation, condition, seconds, fences)
-        if isinstance(came, UnresolvedMutation):
-            self.doubts.append(came)
-        return _sent(came) if isinstance(came, Answered) else None
+        outcome = await self.next_in_session(mutation, condition, seconds, fences)
+        if isinstance(outcome, UnresolvedMutation):
+            self.doubts.append(outcome)
+        return _sent(outcome) if isinstance(outcome, Answered) else None
 
     async def next_in_session(
         self,
@@ -193,7 +193,7 @@ class MutationSender:
         """
         deadline = self._process.now() + seconds
         moment: int | None = None
-        came: Answered[MutationResult] | Failed | None = None
+        outcome: Answered[MutationResult] | Failed | None = None
         for _ in range(REOPENINGS + 1):
             ticket = await self._ticket(deadline)
             if ticket is None:
@@ -203,21 +203,21 @@ class MutationSender:
             request = Request(mutation, condition, identity, fences)
             unresolved = UnresolvedMutation(request, self._ask(request, moment), self._now())
             moment = unresolved.asked.moment
-            came = await self._identified(unresolved, deadline - self._process.now())
-            if isinstance(came, Answered):
+            outcome = await self._identified(unresolved, deadline - self._process.now())
+            if isinstance(outcome, Answered):
                 self._sessions.settled(name)
-                self._tell(unresolved.asked, came)
-                return came
+                self._record(unresolved.asked, outcome)
+                return outcome
             if unresolved.doubtful:
                 self._sessions.unresolved(name)
                 unresolved.in_flight = False
                 return unresolved
             self._tally.fail(unresolved.asked, unknown=False)
-            if came.failure.reason != "SESSION_EXPIRED":
+            if outcome.failure.reason != "SESSION_EXPIRED":
                 self._sessions.settled(name)
-                return came
+                return outcome
             self._sessions.expired(name.session_id)
-        return came
+        return outcome
 
     async def _identified(
         self, unresolved: UnresolvedMutation, seconds: float
@@ -225,23 +225,23 @@ class MutationSender:
         process = self._process
         serve = identified(unresolved.request)
         copy_sent_true = inf
-        if process.chance.happens(EXTRA_COPY):
+        if process.rng.happens(EXTRA_COPY):
             unresolved.doubtful = True
-            late = process.chance.pick((0.0, 0.0, EXTRA_COPY_DELAY_S))
+            late = process.rng.pick((0.0, 0.0, EXTRA_COPY_DELAY_S))
             copy_sent_true = self._now() + late
             process.begin(self._send_extra_copy(unresolved.request, late, max(0.1, seconds)))
-        came = await process.call(Effect.IDENTIFIED, serve, seconds)
-        if isinstance(came, Answered) and isinstance(came.reply.value.result, Replayed):
+        outcome = await process.call(Effect.IDENTIFIED, serve, seconds)
+        if isinstance(outcome, Answered) and isinstance(outcome.reply.value.result, Replayed):
             # The injected duplicate can leave before the original, which may wait for a status
             # probe. If the duplicate granted a lease, the TTL runs from the duplicate's send time.
-            earlier = max(0.0, came.sent_true - copy_sent_true)
-            came.sent_true -= earlier
-            came.sent_at -= earlier * process.clock.rate
-        unresolved.doubtful |= isinstance(came, Failed) and came.outcome is Outcome.UNKNOWN
-        if isinstance(came, Answered) and process.chance.happens(OTHER_REQUEST):
+            earlier = max(0.0, outcome.sent_true - copy_sent_true)
+            outcome.sent_true -= earlier
+            outcome.sent_at -= earlier * process.clock.rate
+        unresolved.doubtful |= isinstance(outcome, Failed) and outcome.outcome is Outcome.UNKNOWN
+        if isinstance(outcome, Answered) and process.rng.happens(OTHER_REQUEST):
             other = Request(Put(NOWHERE, b"-1"), None, unresolved.request.identity)
             process.begin(self._send_extra_copy(other, 0.0, CONTROL_S))
-        return came
+        return outcome
 
     async def _send_extra_copy(self, request: Request, late: float, seconds: float) -> None:
         if late:
@@ -305,15 +305,15 @@ class MutationSender:
         self, key: bytes, unresolved: UnresolvedMutation, seconds: float
     ) -> Sent | None:
         unresolved.in_flight = True
-        came = await self._identified(unresolved, seconds)
+        outcome = await self._identified(unresolved, seconds)
         unresolved.in_flight = False
-        if isinstance(came, Failed):
+        if isinstance(outcome, Failed):
             if not unresolved.doubtful:
                 del self.notebook.open[key]
                 self._tally.fail(unresolved.asked, unknown=False)
             return None
         del self.notebook.open[key]
-        return self._tell(unresolved.asked, came)
+        return self._record(unresolved.asked, outcome)
 
     async def clear_up(self, seconds: float) -> None:
         """Pick one mutation whose outcome is unknown, and either retry it or ask the server whether
@@ -322,7 +322,7 @@ class MutationSender:
         for key, unresolved in self.notebook.open.items():
             if not unresolved.in_flight:
                 in_time = self._now() - unresolved.sent_true + seconds < RESEND_S
-                if in_time and self._process.chance.happens(0.5):
+                if in_time and self._process.rng.happens(0.5):
                     await self._send_again(key, unresolved, seconds)
                     return
                 await self._resolve(unresolved, KeyRequestId(key))
@@ -352,7 +352,7 @@ class MutationSender:
         if sent is None or not isinstance(sent.result, Resolved):
             return None
         applied = sent.result.result is not None or sent.result.omitted
-        if self._process.chance.happens(LATE_COPY):
+        if self._process.rng.happens(LATE_COPY):
             self._process.begin(self._send_extra_copy(unresolved.request, 0.0, CONTROL_S))
         # The server forgets idempotency keys after some time. If the request is old, it may
         # therefore have been applied even though the server now responds "not applied".
@@ -361,13 +361,13 @@ class MutationSender:
         return None if is_late else sent.result
 
 
-def _sent(came: Answered[MutationResult]) -> Sent | None:
+def _sent(outcome: Answered[MutationResult]) -> Sent | None:
     """Return the mutation's result. Return None if the response is a deduplicated retry whose
     original result was too large for the server to store.
     """
-    told = came.reply.value
-    result = first_told(told.result)
+    response = outcome.reply.value
+    result = first_result(response.result)
     if result is None:
         return None
-    is_replay = isinstance(told.result, Replayed)
-    return Sent(result, came.sent_at, came.sent_true, came.reply.index, is_replay)
+    is_replay = isinstance(response.result, Replayed)
+    return Sent(result, outcome.sent_at, outcome.sent_true, outcome.reply.index, is_replay)

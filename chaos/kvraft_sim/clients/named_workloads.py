@@ -85,8 +85,8 @@ class WorkloadClient:
     def start(self) -> None:
         """Start the client's workload script, or continue the script after a crash."""
         self._starts += 1
-        chance = RandomStream(self._seed, f"player {self.name} {self._starts}")
-        self._process = RealClientProcess(self.name, self._world, chance)
+        rng = RandomStream(self._seed, f"player {self.name} {self._starts}")
+        self._process = RealClientProcess(self.name, self._world, rng)
         self._process.begin(self._run)
 
     def stop(self) -> None:
@@ -120,7 +120,7 @@ class WorkloadClient:
         async with process.client() as client:
             performer = Performer(client)
             await Process(performer, self._recorder).follow(
-                script, lambda: self._stopped, lambda: process.chance.between(*PAUSE)
+                script, lambda: self._stopped, lambda: process.rng.between(*PAUSE)
             )
             self.over = True
             await performer.drop()
@@ -170,9 +170,9 @@ class WorkloadClients:
     def start(self) -> None:
         """Start all clients. They stop shortly after the fault injection phase."""
         for number in range(self._workload.clients):
-            chance = Random(f"{self._seed}/script {number}")
+            rng = Random(f"{self._seed}/script {number}")
             name = f"c{number + 1}"  # Fault plans refer to the first few clients by these names.
-            self._clients[name] = self._client(name, self._workload.script(number, chance))
+            self._clients[name] = self._client(name, self._workload.script(number, rng))
         for client in self._clients.values():
             client.start()
         self._world.front.crash_client = self.crash

@@ -123,20 +123,18 @@ class ClientProfile:
 
 def draw_profile(seed: int) -> ClientProfile:
     """Return the random operation mix for a seed."""
-    chance = RandomStream(seed, "habits")
-    return ClientProfile(
-        chance.mix(MIX), chance.pick(ANY_NODE), chance.pick(READ_ANYWHERE), chance.pick(LARGE)
-    )
+    rng = RandomStream(seed, "habits")
+    return ClientProfile(rng.mix(MIX), rng.pick(ANY_NODE), rng.pick(READ_ANYWHERE), rng.pick(LARGE))
 
 
 class Numbers:
     """Generates unique numeric values for writes."""
 
-    def __init__(self, chance: RandomStream, large: float) -> None:
+    def __init__(self, rng: RandomStream, large: float) -> None:
         """Create a generator of values. `large` is the fraction of values that are made large by
         padding them with leading zeros.
         """
-        self._chance = chance
+        self._rng = rng
         self._large = large
         self.last = 0
 
@@ -150,8 +148,8 @@ class Numbers:
         value.
         """
         value = self.next()
-        if self._large and self._chance.happens(self._large):
-            return value.zfill(self._chance.integer(*LARGE_DIGITS))
+        if self._large and self._rng.happens(self._large):
+            return value.zfill(self._rng.integer(*LARGE_DIGITS))
         return value
 
 
@@ -182,7 +180,7 @@ class Changes:
 
     def __init__(
         self,
-        chance: RandomStream,
+        rng: RandomStream,
         numbers: Numbers,
         seen: Mapping[bytes, KeyValue | None],
         send: Send,
@@ -190,7 +188,7 @@ class Changes:
         """Create a generator of writes. `seen` holds the latest value and revision that the client
         has seen for each key.
         """
-        self._chance = chance
+        self._rng = rng
         self._numbers = numbers
         self._seen = seen
         self._send = send
@@ -212,16 +210,16 @@ class Changes:
         """Set two server-side constraints: account balances must not be negative, and the
         write-once keys are immutable.
         """
-        told = await self._send(SetInvariant(BANK, is_prefix=True, minimum=0), None)
+        response = await self._send(SetInvariant(BANK, is_prefix=True, minimum=0), None)
         await self._send(SetInvariant(b"b/", is_prefix=True, immutable=True), None)
-        return told is not None
+        return response is not None
 
     async def count(self) -> None:
         """Increment a counter."""
-        key = self._chance.pick(COUNTERS)
+        key = self._rng.pick(COUNTERS)
         condition = None
-        if self._chance.happens(0.3):
-            bound = self._chance.below(40)
+        if self._rng.happens(0.3):
+            bound = self._rng.below(40)
             condition = Clause(key, Target.NUMBER, Operator.GE, (bound,))
         await self._send(Update(key, (Action(ActionKind.ADD, 1),)), condition)
 
@@ -241,8 +239,8 @@ class Changes:
 
     async def be_first(self) -> None:
         """Try to write a write-once key."""
-        key, value = self._chance.pick(FIRSTS), self._numbers.next()
-        if self._chance.happens(0.5):
+        key, value = self._rng.pick(FIRSTS), self._numbers.next()
+        if self._rng.happens(0.5):
             await self._send(Update(key, (Action(ActionKind.SET_IF_ABSENT, value),)), None)
         else:
             await self._send(Put(key, value), None)
@@ -254,32 +252,32 @@ class Changes:
 
     async def put_if(self) -> None:
         """Write a key under a random condition, which may also refer to other keys."""
-        key = self._chance.pick(KEYS)
+        key = self._rng.pick(KEYS)
         await self._send(Put(key, self._numbers.value()), self._condition(key))
 
     async def delete_if(self) -> None:
         """Delete a key under a random condition."""
-        key = self._chance.pick(KEYS)
+        key = self._rng.pick(KEYS)
         await self._send(Delete(key), self._condition(key))
 
     def _condition(self, key: bytes) -> Condition:
-        chance = self._chance
+        rng = self._rng
         clause = self._clause(key)
-        match chance.below(5):
+        match rng.below(5):
             case 0:
-                return All((clause, self._clause(chance.pick(KEYS))))
+                return All((clause, self._clause(rng.pick(KEYS))))
             case 1:
-                return AnyOf((clause, self._clause(chance.pick(KEYS))))
+                return AnyOf((clause, self._clause(rng.pick(KEYS))))
             case 2:
                 return Not(clause)
             case _:
                 return clause
 
     def _clause(self, key: bytes) -> Clause:
-        seen, chance = self._seen.get(key), self._chance
+        seen, rng = self._seen.get(key), self._rng
         if seen is None:
             return Clause(key, Target.VERSION, Operator.EQ, (0,))
-        match chance.below(4):
+        match rng.below(4):
             case 0 if seen.version % 2 and seen.value.isdigit():  # an error with leading zeros
                 return Clause(key, Target.NUMBER, Operator.EQ, (int(seen.value),))
             case 0:
@@ -287,7 +285,7 @@ class Changes:
             case 1:
                 return Clause(key, Target.VERSION, Operator.EQ, (seen.version,))
             case 2:
-                return Clause(b"k", Target.COUNT, Operator.LT, (chance.below(len(KEYS)),))
+                return Clause(b"k", Target.COUNT, Operator.LT, (rng.below(len(KEYS)),))
             case _:
                 return Clause(key, Target.MOD_REVISION, Operator.EQ, (seen.mod_revision,))
 
@@ -298,14 +296,14 @@ class Changes:
         if not self._is_open:
             await self.open_bank()
             return
-        chance = self._chance
-        source, target = chance.sample(ACCOUNTS, 2)
-        amount = 1 + chance.below(AMOUNT)
+        rng = self._rng
+        source, target = rng.sample(ACCOUNTS, 2)
+        amount = 1 + rng.below(AMOUNT)
         take = Update(source, (Action(ActionKind.ADD, -amount),))
         give = Update(target, (Action(ActionKind.ADD, amount),))
         enough = Clause(source, Target.NUMBER, Operator.GE, (amount,))
         moves: tuple[Operation, ...] = (take, give, Get(target))
-        match chance.below(4):
+        match rng.below(4):
             case 0:
                 txn = Txn(None, (Txn(enough, moves, (Get(source),)),))
             case 1:
@@ -318,7 +316,7 @@ class Changes:
 
     async def write_two(self) -> None:
         """Write two keys in one revision, and read them in the same transaction."""
-        one, other = self._chance.sample(KEYS, 2)
+        one, other = self._rng.sample(KEYS, 2)
         writes = (
             Put(one, self._numbers.value()),
             Put(other, self._numbers.value()),
@@ -358,41 +356,41 @@ class Reads:
         of reads that are sent to a random node.
         """
         self._process = process
-        self._chance = process.chance
+        self._rng = process.rng
         self._tally = tally
         self._model = model
         self._seen = seen
         self._anywhere = anywhere
 
-    async def ask[T](self, look: Callable[[StoreView], T]) -> Answered[T] | Failed:
+    async def ask[T](self, query: Callable[[StoreView], T]) -> Answered[T] | Failed:
         """Run a linearizable read on the node that the client would choose, or on a random node."""
-        seconds = self._chance.between(*TIMEOUT)
-        if self._chance.happens(self._anywhere):
-            return await self._process.once(view(look), seconds)
-        return await self._process.call(Effect.READ, view(look), seconds)
+        seconds = self._rng.between(*TIMEOUT)
+        if self._rng.happens(self._anywhere):
+            return await self._process.once(view(query), seconds)
+        return await self._process.call(Effect.READ, view(query), seconds)
 
     async def get(self) -> None:
         """Read a key."""
-        key = self._chance.pick(KEYS)
+        key = self._rng.pick(KEYS)
         asked = self._tally.applied_log.moment()
-        came = await self.ask(lambda state: state.keys.entry(key))
-        if isinstance(came, Answered):
-            self._seen[key] = came.reply.value
-            revision = self._tally.check_read(f"get of {key.decode()}", came.reply.index, asked)
-            self._model.check_read(key, revision, came.reply.value)
+        outcome = await self.ask(lambda state: state.keys.entry(key))
+        if isinstance(outcome, Answered):
+            self._seen[key] = outcome.reply.value
+            revision = self._tally.check_read(f"get of {key.decode()}", outcome.reply.index, asked)
+            self._model.check_read(key, revision, outcome.reply.value)
 
     async def list_page(self) -> None:
         """List one page of keys."""
-        start = KEYS[self._chance.below(len(KEYS))]
+        start = KEYS[self._rng.below(len(KEYS))]
         asked = self._tally.applied_log.moment()
-        came = await self.ask(
+        outcome = await self.ask(
             lambda state: state.keys.page(start, None, limit=PAGE_ENTRIES, max_bytes=PAGE_BYTES)
         )
-        if isinstance(came, Answered):
+        if isinstance(outcome, Answered):
             revision = self._tally.check_read(
-                f"list from {start.decode()}", came.reply.index, asked
+                f"list from {start.decode()}", outcome.reply.index, asked
             )
-            self._saw_page(start, came.reply.value, revision)
+            self._saw_page(start, outcome.reply.value, revision)
 
     def _saw_page(self, start: bytes, page: Page, revision: int) -> None:
         """Check a page of listed keys against the reference model. Also check that any key missing
@@ -409,27 +407,27 @@ class Reads:
         """Request every node's state hash at the same log index, and check that the hashes are
         equal.
         """
-        came = await self._process.call(Effect.READ, hash_state, self._chance.between(*TIMEOUT))
-        if isinstance(came, Answered):
+        outcome = await self._process.call(Effect.READ, hash_state, self._rng.between(*TIMEOUT))
+        if isinstance(outcome, Answered):
             self._tally.done += 1
-            for each in came.reply.value:
+            for each in outcome.reply.value:
                 self._tally.applied_log.compare_hash(each.node, each.index, each.digest)
 
     async def get_past(self) -> None:
         """Read a key at a past revision."""
-        key, revision = self._chance.pick((*KEYS, *ACCOUNTS)), self._before_now()
-        came = await self.ask(lambda state: read_at(state, key, revision))
-        if isinstance(came, Answered) and not self._is_gone(came.reply.value, revision):
-            assert not isinstance(came.reply.value, Reason)
-            self._model.check_read(key, revision, came.reply.value)
+        key, revision = self._rng.pick((*KEYS, *ACCOUNTS)), self._before_now()
+        outcome = await self.ask(lambda state: read_at(state, key, revision))
+        if isinstance(outcome, Answered) and not self._is_gone(outcome.reply.value, revision):
+            assert not isinstance(outcome.reply.value, Reason)
+            self._model.check_read(key, revision, outcome.reply.value)
 
     async def list_past(self) -> None:
         """List all test keys at a past revision."""
         revision = self._before_now()
-        came = await self.ask(lambda state: list_at(state, revision))
-        if isinstance(came, Answered) and not self._is_gone(came.reply.value, revision):
-            assert isinstance(came.reply.value, Page)
-            found = {entry.key: entry for entry in came.reply.value.entries}
+        outcome = await self.ask(lambda state: list_at(state, revision))
+        if isinstance(outcome, Answered) and not self._is_gone(outcome.reply.value, revision):
+            assert isinstance(outcome.reply.value, Page)
+            found = {entry.key: entry for entry in outcome.reply.value.entries}
             for key in KEYS:
                 self._model.check_read(key, revision, found.get(key))
 
@@ -437,7 +435,7 @@ class Reads:
         """Return a random revision that is already committed, so any node that serves a
         linearizable read must have reached it.
         """
-        return max(1, self._tally.applied_log.revision - self._chance.below(BACK))
+        return max(1, self._tally.applied_log.revision - self._rng.below(BACK))
 
     def _is_gone(self, value: object, revision: int) -> bool:
         self._tally.done += 1
@@ -515,10 +513,10 @@ class RandomOperations:
         self._watch = records.watch
         self._identities = records.numbers
         self._sending = sending
-        self._chance = process.chance
+        self._rng = process.rng
         self._seen: dict[bytes, KeyValue | None] = {}
         """The latest value and revision that this client has seen for each key."""
-        self._changes = Changes(self._chance, self._identities, self._seen, self._change)
+        self._changes = Changes(self._rng, self._identities, self._seen, self._change)
         self._reads = Reads(
             process,
             records.tally,
@@ -546,15 +544,15 @@ class RandomOperations:
         self._tally.crash(self._sending.crash())
 
     async def _work(self) -> None:
-        chance = self._chance
-        await self.process.sleep(chance.random() * PAUSE[1])
+        rng = self._rng
+        await self.process.sleep(rng.random() * PAUSE[1])
         await self._changes.open_bank()
         while not self._stopped:
-            burst = _Burst(chance.pick((1, 1, 2, 6)))
+            burst = _Burst(rng.pick((1, 1, 2, 6)))
             for _ in range(burst.left):
                 self.process.begin(self._operate(burst))
             await burst.over
-            await self.process.sleep(chance.between(*PAUSE))
+            await self.process.sleep(rng.between(*PAUSE))
 
     def _operation(self, kind: str) -> Callable[[], Awaitable[object]]:
         """Return the method that implements the named client operation."""
@@ -565,7 +563,7 @@ class RandomOperations:
         raise AssertionError(kind)
 
     async def _operate(self, burst: _Burst) -> None:
-        kind = self._chance.pick(self._records.profile.kinds)
+        kind = self._rng.pick(self._records.profile.kinds)
         await self._operations[kind]()
         burst.left -= 1
         if burst.left == 0:
@@ -586,8 +584,8 @@ class RandomOperations:
         granted = granted_by(command, sent.result)
         if granted is not None and not sent.is_replay:
             self._watch.acknowledged(*granted, sent.sent_true, sent.index)
-        for _, told in effects(command, sent.result):
-            entry = getattr(told, "entry", None)
+        for _, response in effects(command, sent.result):
+            entry = getattr(response, "entry", None)
             if entry is not None:
                 self._seen[entry.key] = entry
         return sent
@@ -602,9 +600,9 @@ class RandomOperations:
         """Send a mutation, randomly choosing deduplication by session, by idempotency key, or no
         deduplication.
         """
-        chance, sending = self._chance, self._sending
-        timeout = chance.between(*TIMEOUT) if limit is None else limit
-        drawn = chance.random()
+        rng, sending = self._rng, self._sending
+        timeout = rng.between(*TIMEOUT) if limit is None else limit
+        drawn = rng.random()
         if not isinstance(command, LeaseKeepAlive) and drawn < IN_SESSION:
             return await sending.in_session(command, condition, timeout)
         of_lease = (LeaseKeepAlive, LeaseGrant, LeaseRevoke)
@@ -614,7 +612,7 @@ class RandomOperations:
         if condition is not None:
             assert not isinstance(command, LeaseKeepAlive)
             whole = Request(command, condition)
-        if limit is None and chance.happens(self._records.profile.any_node):
+        if limit is None and rng.happens(self._records.profile.any_node):
             return await sending.once(whole, timeout)
         return await sending.without_identity(whole, effect, timeout, limit)
 
@@ -623,17 +621,17 @@ class RandomOperations:
         return None if sent is None else sent.result
 
     async def _clear_up(self) -> None:
-        await self._sending.clear_up(self._chance.between(*TIMEOUT))
+        await self._sending.clear_up(self._rng.between(*TIMEOUT))
 
     async def _close_sessions(self) -> None:
-        if self._chance.happens(0.3):
+        if self._rng.happens(0.3):
             await self._sending.close_sessions()
 
     async def _short_session(self) -> None:
         await self._sending.open_and_close()
 
     async def _put(self) -> None:
-        previous = self._chance.happens(0.3)
+        previous = self._rng.happens(0.3)
         await self._mutate(Put(self._key(), self._identities.value(), return_previous=previous))
 
     async def _put_ttl(self) -> None:
@@ -642,7 +640,7 @@ class RandomOperations:
     async def _put_lease(self) -> None:
         """Write a key with a lease. The server must reject the write if the lease has expired."""
         if self._leases:
-            lease_id = self._chance.pick(tuple(self._leases))
+            lease_id = self._rng.pick(tuple(self._leases))
             key, value = self._key(), self._identities.value()
             result = await self._mutate(Put(key, value, lease_id=lease_id))
             if result is not None and isinstance(result.result, Refused):
@@ -656,7 +654,7 @@ class RandomOperations:
     async def _cas(self) -> None:
         key, value = self._key(), self._identities.value()
         expect = self._expect(self._seen.get(key))
-        ttl_ms = self._ttl() if self._chance.happens(0.1) else None
+        ttl_ms = self._ttl() if self._rng.happens(0.1) else None
         result = await self._mutate(CompareAndSet(key, value, expect, ttl_ms=ttl_ms))
         if result is not None and getattr(result.result, "entry", self) is None:
             self._seen[key] = None
@@ -664,7 +662,7 @@ class RandomOperations:
     def _expect(self, seen: KeyValue | None) -> Expect:
         if seen is None:
             return Expect(absent=True)
-        match self._chance.below(5):
+        match self._rng.below(5):
             case 0:
                 return Expect(value=seen.value)
             case 1:
@@ -677,20 +675,20 @@ class RandomOperations:
                 return Expect(mod_revision=seen.mod_revision)
 
     async def _delete(self) -> None:
-        await self._mutate(Delete(self._key(), return_previous=self._chance.happens(0.3)))
+        await self._mutate(Delete(self._key(), return_previous=self._rng.happens(0.3)))
 
     async def _delete_range(self) -> None:
-        start = self._chance.below(len(KEYS))
-        last = start + 1 + self._chance.below(3)
+        start = self._rng.below(len(KEYS))
+        last = start + 1 + self._rng.below(3)
         end = KEYS[last] if last < len(KEYS) else None
         await self._mutate(DeleteRange(KEYS[start], end))
 
     async def _grant(self) -> None:
         if len(self._leases) >= LEASES:
             return
-        chance = self._chance
+        rng = self._rng
         number = int(self._identities.next())
-        lease_id = 1_000_000 + number if chance.happens(0.5) else None
+        lease_id = 1_000_000 + number if rng.happens(0.5) else None
         granted = await self._mutate(LeaseGrant(self._ttl(), lease_id))
         if granted is not None and isinstance(granted.result, LeaseResult):
             lease = granted.result
@@ -700,15 +698,15 @@ class RandomOperations:
     async def _describe(self) -> None:
         if not self._leases:
             return
-        lease_id = self._chance.pick(tuple(self._leases))
+        lease_id = self._rng.pick(tuple(self._leases))
         asked = self._tally.applied_log.moment()
-        came = await self._reads.ask(lambda state: state.describe_lease(lease_id))
-        if isinstance(came, Answered):
-            self._tally.check_read(f"describe of lease {lease_id}", came.reply.index, asked)
+        outcome = await self._reads.ask(lambda state: state.describe_lease(lease_id))
+        if isinstance(outcome, Answered):
+            self._tally.check_read(f"describe of lease {lease_id}", outcome.reply.index, asked)
 
     async def _keep_alive(self) -> None:
         if self._leases:
-            lease_id = self._chance.pick(tuple(self._leases))
+            lease_id = self._rng.pick(tuple(self._leases))
             await self._mutate(LeaseKeepAlive(lease_id), effect=Effect.REPEATABLE)
 
     async def _keep(self, lease: LeaseResult, sent_at: float) -> None:
@@ -716,7 +714,7 @@ class RandomOperations:
         now, lease_id = self.process.now, lease.lease_id
         clock = LeaseClock(lease.ttl_ms / 1000.0, sent_at)
         self._watch.holders[lease_id] = Holder(clock, now)
-        until = now() + self._chance.between(*HELD)
+        until = now() + self._rng.between(*HELD)
         while clock.state(now()) is not LeaseState.LOST:
             wait = clock.next_renewal() - now()
             if now() >= until:
@@ -726,23 +724,25 @@ class RandomOperations:
             else:
                 await self._renew(clock, lease_id)
         self._leases.pop(lease_id, None)
-        if clock.state(now()) is not LeaseState.LOST and self._chance.happens(0.5):
+        if clock.state(now()) is not LeaseState.LOST and self._rng.happens(0.5):
             self._watch.holders.pop(lease_id, None)
             await self._mutate(LeaseRevoke(lease_id))
 
     async def _renew(self, clock: LeaseClock, lease_id: int) -> None:
         now = self.process.now
         limit = max(0.01, min(clock.attempt_s, clock.remaining_s(now())))
-        came = await self._mutate(LeaseKeepAlive(lease_id), effect=Effect.REPEATABLE, limit=limit)
-        if came is None:
+        outcome = await self._mutate(
+            LeaseKeepAlive(lease_id), effect=Effect.REPEATABLE, limit=limit
+        )
+        if outcome is None:
             clock.renewal_failed(now())
-        elif isinstance(came.result, LeaseResult):
-            clock.renewed(came.sent_at, came.result.ttl_ms / 1000.0, now())
+        elif isinstance(outcome.result, LeaseResult):
+            clock.renewed(outcome.sent_at, outcome.result.ttl_ms / 1000.0, now())
         else:
             clock.ended()
 
     def _key(self) -> bytes:
-        return self._chance.pick(KEYS)
+        return self._rng.pick(KEYS)
 
     def _ttl(self) -> int:
-        return TTL_MS[0] + self._chance.below(TTL_MS[1] - TTL_MS[0])
+        return TTL_MS[0] + self._rng.below(TTL_MS[1] - TTL_MS[0])

@@ -21,10 +21,10 @@ OWNER_BYTES = 16
 class RealClientProcess:
     """A client process, which may be killed at any time."""
 
-    def __init__(self, name: str, world: Grpc, chance: RandomStream) -> None:
-        self.name, self._world, self.chance = name, world, chance
+    def __init__(self, name: str, world: Grpc, rng: RandomStream) -> None:
+        self.name, self._world, self.rng = name, world, rng
         scheduler = world.scheduler
-        clock = NodeClock(scheduler, chance.between(0.0, 50.0), chance.between(0.99, 1.01))
+        clock = NodeClock(scheduler, rng.between(0.0, 50.0), rng.between(0.99, 1.01))
         self.loop = SimulatedLoop(
             clock.read,
             lambda seconds, action: scheduler.after(seconds / clock.rate, action),
@@ -41,13 +41,13 @@ class RealClientProcess:
         """Return a new client that is configured with the addresses of all nodes. Their order is
         random, except that the node `first` comes first.
         """
-        names = self.chance.sample(sorted(self._world.nodes), len(self._world.nodes))
+        names = self.rng.sample(sorted(self._world.nodes), len(self._world.nodes))
         addresses = self._world.addresses(sorted(names, key=lambda name: name != first))
         return (kind or _Client)(
             addresses,
             network=self.dial,
             clock=self.loop.time,
-            random=_Random(self.chance),
+            random=_Random(self.rng),
             **options,
         )
 
@@ -76,5 +76,5 @@ class _Client(AsyncClient):
 
 
 class _Random:
-    def __init__(self, chance: RandomStream) -> None:
-        self.random, self.randbytes = chance.random, chance.bytes
+    def __init__(self, rng: RandomStream) -> None:
+        self.random, self.randbytes = rng.random, rng.bytes

@@ -46,9 +46,9 @@ SILENCES = {
 class SilenceTrial:
     """One silence of a healthy cluster's node, and the clients that use the node."""
 
-    def __init__(self, world: World, network: Grpc, chance: RandomStream, name: str) -> None:
+    def __init__(self, world: World, network: Grpc, rng: RandomStream, name: str) -> None:
         """`name` must be unique in the run. It names the clients, the lock and the keys."""
-        self._world, self._network, self._chance, self._name = world, network, chance, name
+        self._world, self._network, self._rng, self._name = world, network, rng, name
         self._processes: list[RealClientProcess] = []
         self._served_at: dict[str, float] = {}
         self._go = {"caller": asyncio.Event(), "holder": asyncio.Event()}
@@ -102,8 +102,8 @@ class SilenceTrial:
             self._start(role, self._wait)
             world.run(0.3)
         if not of_leader:
-            world.lead(self._chance.pick([each for each in world.nodes if each != victim]))
-        world.run(self._chance.between(0.0, 1.0))
+            world.lead(self._rng.pick([each for each in world.nodes if each != victim]))
+        world.run(self._rng.between(0.0, 1.0))
         return victim
 
     def _let_go(
@@ -155,7 +155,7 @@ class SilenceTrial:
     ) -> None:
         name = f"{self._name}/{role}"
         self._world.front.add_client(name)
-        process = RealClientProcess(name, self._network, self._chance)
+        process = RealClientProcess(name, self._network, self._rng)
         self._processes.append(process)
         kv = process.loop.run(lambda: process.client(None, first, **options))
         process.begin(partial(self._timed, role, work, kv))

@@ -84,11 +84,11 @@ class ServedWatch:
         if asked == self._asked and self._done is not None:
             self._answer(None)
 
-    def _answer(self, said: Next) -> None:
+    def _answer(self, news: Next) -> None:
         done, self._done = self._done, None
         store = self._store
         assert done is not None
-        done(Reply(said, self._node.name, store.term, store.machine.store.index))
+        done(Reply(news, self._node.name, store.term, store.machine.store.index))
 
 
 def opening(asking: WatchRequest) -> Serve[CallResult[WatchEnd | None]]:
@@ -226,14 +226,14 @@ class Subscription:
 
     def _hand_out(self, change: Change) -> None:
         owed = self._next()
-        came = change.revision, change.event
-        if came == owed:
+        response = change.revision, change.event
+        if response == owed:
             self._part += 1
             return
         if owed is None or change.revision < owed[0]:
-            self._report("watch-repeat", f"{came} came, {owed} was next")
+            self._report("watch-repeat", f"{response} came, {owed} was next")
         else:
-            self._report("watch-gap", f"{came} came, {owed} was next")
+            self._report("watch-gap", f"{response} came, {owed} was next")
 
     def _next(self) -> tuple[int, Event] | None:
         """Return the next event that must be delivered."""
@@ -282,7 +282,7 @@ class Bookmark:
     """The part of a client's watch state that survives a crash of the client."""
 
     spec: WatchSpec | None = None
-    told: Subscription | None = None
+    subscription: Subscription | None = None
     position: WatchPosition | None = None
     resumes: int = 0
     compacted: int = 0
@@ -297,7 +297,7 @@ class ClientWatch:
         self._process = process
         self._model = model
         self._bounds = bounds
-        self._chance = process.chance
+        self._rng = process.rng
         self._bookmark = bookmark
         self._address = ""
         self._streams = 0
@@ -305,8 +305,8 @@ class ClientWatch:
         # A restarted client discards any partially received revision.
         if bookmark.position is not None:
             bookmark.position = WatchPosition(bookmark.position.next_revision)
-        if bookmark.told is not None:
-            bookmark.told.rewind()
+        if bookmark.subscription is not None:
+            bookmark.subscription.rewind()
         self.stopped = False
 
     async def run(self) -> None:
@@ -315,8 +315,8 @@ class ClientWatch:
             failure = await self._receive()
             if failure is None:
                 self._attempts = None
-                if self._chance.happens(SLOW) and not self.stopped:
-                    await self._process.sleep(self._chance.between(*SLOW_S))
+                if self._rng.happens(SLOW) and not self.stopped:
+                    await self._process.sleep(self._rng.between(*SLOW_S))
                 continue
             self._address = ""
             self._bookmark.resumes += 1
@@ -334,13 +334,13 @@ class ClientWatch:
         if not self._address:
             return await self._open(self._attempts)
         serve = following(self._process.name, self._streams)
-        came = await self._process.ask(self._address, serve, READ_S)
-        if isinstance(came, Failure):
-            return came
-        if isinstance(came.value, Message):
-            self._take(came.value)
-        elif came.value is not None:
-            return _ended(came.value, self._address)
+        response = await self._process.ask(self._address, serve, READ_S)
+        if isinstance(response, Failure):
+            return response
+        if isinstance(response.value, Message):
+            self._take(response.value)
+        elif response.value is not None:
+            return _ended(response.value, self._address)
         return None
 
     async def _open(self, attempts: Attempts) -> Failure | None:
@@ -356,13 +356,13 @@ class ClientWatch:
         start = bookmark.position.next_revision
         asking = WatchRequest(self._process.name, self._streams, bookmark.spec, start)
         begun = self._model.applied_log.revision
-        came = await self._process.ask(address, opening(asking), READ_S)
-        if isinstance(came, Failure):
-            return came
-        assert isinstance(came, Reply)
-        if came.value is not None:
-            return _ended(came.value, address)
-        if bookmark.told is None:
+        response = await self._process.ask(address, opening(asking), READ_S)
+        if isinstance(response, Failure):
+            return response
+        assert isinstance(response, Reply)
+        if response.value is not None:
+            return _ended(response.value, address)
+        if bookmark.subscription is None:
             self._begin(begun, start)
         self._address = address
         return None
@@ -375,19 +375,21 @@ class ClientWatch:
         assert spec is not None
         name = f"the watch of {self._process.name}"
         if start is not None:
-            self._bookmark.told = Subscription(self._model, name, spec, max(start - 1, 1), size)
+            self._bookmark.subscription = Subscription(
+                self._model, name, spec, max(start - 1, 1), size
+            )
         self._begun = begun
 
     def _take(self, message: Message) -> None:
         bookmark = self._bookmark
         position = bookmark.position
         assert position is not None
-        if bookmark.told is None:
+        if bookmark.subscription is None:
             self._greeted(message)
         repeated = position.take(message.revision, [each.revision for each in message.changes])
-        assert bookmark.told is not None
+        assert bookmark.subscription is not None
         assert position.through is not None
-        bookmark.told.received(message.changes[repeated:], position.through)
+        bookmark.subscription.received(message.changes[repeated:], position.through)
 
     def _greeted(self, message: Message) -> None:
         """Check that a watch without a start revision starts after all earlier writes."""
@@ -397,7 +399,7 @@ class ClientWatch:
             detail = f"begins at {message.revision}, {self._begun} stood before it was asked for"
             self._model.applied_log.report("watch-begins-late", detail)
         name = f"the watch of {self._process.name}"
-        self._bookmark.told = Subscription(self._model, name, spec, message.revision, size)
+        self._bookmark.subscription = Subscription(self._model, name, spec, message.revision, size)
 
     def _compacted(self) -> None:
         """Handle a watch that failed because its revision was compacted: check that the revision
@@ -409,33 +411,33 @@ class ClientWatch:
         assert revision is not None, "what begins now is never compacted"
         self._model.check_forgotten(revision - 1)
         bookmark.compacted += 1
-        bookmark.position = bookmark.told = None
+        bookmark.position = bookmark.subscription = None
         self._attempts = None
 
     def _draw(self) -> WatchSpec:
-        chance = self._chance
-        match chance.below(5):
+        rng = self._rng
+        match rng.below(5):
             case 0:
                 spec = WatchSpec(Kind.PREFIX, BANK)
             case 1:
-                spec = WatchSpec(Kind.KEY, chance.pick(KEYS))
+                spec = WatchSpec(Kind.KEY, rng.pick(KEYS))
             case 2:
                 spec = WatchSpec(Kind.RANGE, KEYS[2], KEYS[9])
             case _:
                 spec = WatchSpec(Kind.PREFIX, b"")
         return replace(
             spec,
-            previous=chance.happens(0.5),
-            no_puts=chance.happens(0.1),
-            no_deletes=chance.happens(0.1),
+            previous=rng.happens(0.5),
+            no_puts=rng.happens(0.1),
+            no_deletes=rng.happens(0.1),
         )
 
     def _draw_start(self) -> int | None:
         """Choose a start revision: a recent one, a future one, or None for the current revision."""
-        if self._chance.happens(0.5):
+        if self._rng.happens(0.5):
             return None
         known = self._model.applied_log.revision
-        return max(2, known - 30 + self._chance.below(40))
+        return max(2, known - 30 + self._rng.below(40))
 
 
 def _ended(end: WatchEnd, address: str) -> Failure:

@@ -181,10 +181,10 @@ class Ledger:
         elif not state.cluster_id:
             state.cluster_id = command.identity
             state.disks.update(command.members)
-        self._print_members()
+        self._publish_members()
         return True
 
-    def _print_members(self) -> None:
+    def _publish_members(self) -> None:
         if self._engine is not None and self.state.cluster_id:
             disks = {name: disk_id for name, disk_id in self.state.disks.items() if disk_id}
             self._engine.set_members(self.state.cluster_id, disks, self.version)
@@ -199,7 +199,7 @@ class Ledger:
         assert loading.state.index <= index
         self.state = loading.state
         self.applied_from = index
-        self._print_members()
+        self._publish_members()
 
     def on_leading(self, term: int) -> None:
         """Record the term in which this node became leader. If the cluster is new, bootstrap it
@@ -372,8 +372,8 @@ class OldCore:
     def apply(self, index: int, payload: bytes, results: Sequence[Result]) -> None:
         """Apply a log entry, and report any difference from the current version's results."""
         entry = self._release.decode_entry(payload)
-        told = self._machine.apply_whole(index, entry).results
-        if _comparable(told) != _comparable(results):
+        old_results = self._machine.apply_whole(index, entry).results
+        if _comparable(old_results) != _comparable(results):
             detail = f"{self._name}, an older node, has other results at entry {index}"
             self._applied_log.report("release-divergence", detail)
 

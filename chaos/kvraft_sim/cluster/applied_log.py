@@ -197,7 +197,9 @@ class AppliedLog:
         self.revision = machine.store.revision
         self.indexes.append(index)
         self.applied.update(
-            with_floats(each) for _, each, told in applied.executed() if not is_repeated(each, told)
+            with_floats(each)
+            for _, each, logged in applied.executed()
+            if not is_repeated(each, logged)
         )
         self._check_versions(entry, machine.store.version)
         for listener in self.listeners:
@@ -254,7 +256,7 @@ class AppliedLog:
         applied = self.at.get(index)
         forms = (command, with_floats(command)) if self._has_converted else (command,)
         if applied is None or not any(
-            each in forms and told == result for _, each, told in applied.executed()
+            each in forms and logged == result for _, each, logged in applied.executed()
         ):
             self.report("wrong-answer", f"entry {index} does not answer {command} by {result}")
         elif applied.moment < asked:
@@ -425,7 +427,7 @@ def bare(command: Command) -> Command:
     return command.mutation if isinstance(command, Request) else command
 
 
-def first_told(result: Result) -> Result | None:
+def first_result(result: Result) -> Result | None:
     """Return the result of a request's first execution. For a deduplicated retry, this is the
     result that the server stored, or None if that result was too large to store.
     """

@@ -32,7 +32,7 @@ power.
 """
 LATE = 1.0
 """Grace period, in seconds, within which a running node must respond after a request's deadline."""
-LOOKS = 4
+POLLS = 4
 """Number of times to poll for an overdue response before reporting that the node never responded.
 The count restarts whenever a poll finds the node paused.
 """
@@ -105,13 +105,13 @@ class ClientNetwork:
     def __init__(
         self,
         scheduler: Scheduler,
-        chance: RandomStream,
+        rng: RandomStream,
         nodes: Mapping[str, SimulatedNode],
         report: Callable[[str, str], None],
     ) -> None:
         self._scheduler = scheduler
-        self._chance = chance
-        self._random = chance.random
+        self._rng = rng
+        self._random = rng.random
         self._nodes = dict(nodes)
         self._report = report
         self.links: dict[tuple[str, str], ClientLink] = {}
@@ -159,11 +159,11 @@ class ClientNetwork:
         """
         for (client, target), link in self.links.items():
             if target == node:
-                told = partial(self._reset_by_peer, client, node, link.process)
+                notify = partial(self._reset_by_peer, client, node, link.process)
                 if not silent:
-                    self._later(link, told)
+                    self._later(link, notify)
                 elif link.streams:
-                    self._scheduler.after(SILENCE, told)
+                    self._scheduler.after(SILENCE, notify)
 
     def heal(self) -> None:
         """Remove all faults from the client links."""
@@ -177,7 +177,7 @@ class ClientNetwork:
 
     def loses(self, link: ClientLink) -> bool:
         """Decide randomly whether the connection breaks before the next response is delivered."""
-        return bool(link.loss) and self._chance.happens(link.loss)
+        return bool(link.loss) and self._rng.happens(link.loss)
 
     def _later(self, link: ClientLink, action: Callable[[], object]) -> None:
         self._scheduler.after(self.delay(link), action)
@@ -252,16 +252,16 @@ class ClientNetwork:
         node, process = self._nodes[call.link.node], call.process
         awake = 0
 
-        def look() -> None:
+        def poll() -> None:
             nonlocal awake
             if call.answers or node.process is not process:
                 return
             awake = 0 if node.paused else awake + 1
-            if awake <= LOOKS:
-                self._scheduler.after(LATE / LOOKS, look)
+            if awake <= POLLS:
+                self._scheduler.after(LATE / POLLS, poll)
             else:
                 detail = f"{node.name} never answered a call that was due {LATE} s ago"
                 self._report("never-answered", detail)
 
         wait = max(0.0, call.deadline - self._scheduler.now)
-        self._scheduler.after(wait * SLOWEST, look)
+        self._scheduler.after(wait * SLOWEST, poll)

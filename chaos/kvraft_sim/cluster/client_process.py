@@ -53,17 +53,17 @@ class ClientProcess:
     """The endpoints, clock and tasks of one client process."""
 
     def __init__(
-        self, name: str, scheduler: Scheduler, network: ClientNetwork, chance: RandomStream
+        self, name: str, scheduler: Scheduler, network: ClientNetwork, rng: RandomStream
     ) -> None:
         self.name = name
-        self.chance = chance
-        self.clock = NodeClock(scheduler, chance.between(0.0, 50.0), chance.between(0.99, 1.01))
+        self.rng = rng
+        self.clock = NodeClock(scheduler, rng.between(0.0, 50.0), rng.between(0.99, 1.01))
         self.now = self.clock.read
         """The monotonic clock of this process, in seconds."""
         self._scheduler = scheduler
         self._network = network
         addresses = sorted({node for client, node in network.links if client == name})
-        self._endpoints = Endpoints(chance.sample(addresses, len(addresses)), QUIET)
+        self._endpoints = Endpoints(rng.sample(addresses, len(addresses)), QUIET)
         self._tasks: list[Task] = []
         self.attempts = 0
 
@@ -100,23 +100,23 @@ class ClientProcess:
         settings = RETRY if attempt is None else replace(RETRY, attempt_s=attempt)
         attempts = Attempts(effect, self.now(), seconds, settings)
         while True:
-            came = await self._try(attempts, serve)
-            if isinstance(came, Answered):
-                return came
-            wait = self.give_up(attempts, came)
+            outcome = await self._try(attempts, serve)
+            if isinstance(outcome, Answered):
+                return outcome
+            wait = self.give_up(attempts, outcome)
             if wait is None:
-                return Failed(attempts.last or came, attempts.outcome)
+                return Failed(attempts.last or outcome, attempts.outcome)
             if wait > 0:
                 await self.sleep(wait)
 
     async def once[T](self, serve: Serve[CallResult[T]], seconds: float) -> Answered[T] | Failed:
         """Send a request to a random node without retries, as a plain gRPC client would."""
-        address = self.chance.pick(self._endpoints.addresses)
+        address = self.rng.pick(self._endpoints.addresses)
         sent_at, sent_true = self.now(), self._scheduler.now
-        told = await self._network.ask(self.name, address, serve, seconds)
-        if isinstance(told, Reply):
-            return Answered(told, sent_at, sent_true)
-        failure = failure_of(told, address)
+        response = await self._network.ask(self.name, address, serve, seconds)
+        if isinstance(response, Reply):
+            return Answered(response, sent_at, sent_true)
+        failure = failure_of(response, address)
         return Failed(failure, failure.outcome_of(Effect.MUTATION))
 
     async def _try[T](
@@ -131,36 +131,36 @@ class ClientProcess:
             late = Failure("DEADLINE_EXCEEDED", "late", address, sent=False, reason="DEADLINE")
             return attempts.last or late
         self.attempts += 1
-        told = await self._network.ask(self.name, address, serve, limit)
-        if isinstance(told, Reply):
-            self._endpoints.answered(address, told.node, told.term, self.now())
+        response = await self._network.ask(self.name, address, serve, limit)
+        if isinstance(response, Reply):
+            self._endpoints.answered(address, response.node, response.term, self.now())
             first = attempts.maybe_applied_at
             if attempts.effect is Effect.IDENTIFIED and first is not None:
                 # The server may have deduplicated this retry and returned the result of an earlier
                 # attempt, so report the time at which that earlier attempt was sent.
                 sent_true -= (sent_at - first) / self.clock.rate
                 sent_at = first
-            return Answered(told, sent_at, sent_true)
-        return failure_of(told, address)
+            return Answered(response, sent_at, sent_true)
+        return failure_of(response, address)
 
     def send_copy[T](self, serve: Serve[CallResult[T]], seconds: float) -> None:
         """Send a duplicate of a request to a random node, and ignore the response."""
-        self._network.ask(self.name, self.chance.pick(self._endpoints.addresses), serve, seconds)
+        self._network.ask(self.name, self.rng.pick(self._endpoints.addresses), serve, seconds)
 
     async def ask[T](
         self, address: str, serve: Serve[CallResult[T]], seconds: float
     ) -> Reply[T] | Failure:
         """Send a request to one endpoint, without retries."""
-        told = await self._network.ask(self.name, address, serve, seconds)
-        if isinstance(told, Reply):
-            self._endpoints.answered(address, told.node, told.term, self.now())
-            return told
-        return failure_of(told, address)
+        response = await self._network.ask(self.name, address, serve, seconds)
+        if isinstance(response, Reply):
+            self._endpoints.answered(address, response.node, response.term, self.now())
+            return response
+        return failure_of(response, address)
 
     def give_up(self, attempts: Attempts, failure: Failure) -> float | None:
         """Handle a failed attempt. Return the retry delay in seconds, or None to give up."""
-        self._endpoints.attempt_failed(failure, self.now(), self.chance.random)
-        return attempts.failed(failure, self._endpoints, self.now(), self.chance.random)
+        self._endpoints.attempt_failed(failure, self.now(), self.rng.random)
+        return attempts.failed(failure, self._endpoints, self.now(), self.rng.random)
 
     async def reach(self, attempts: Attempts) -> str | Failure:
         """Choose the endpoint for the next attempt. If the client is unsure whether the endpoint is
@@ -179,11 +179,11 @@ class ClientProcess:
             self._endpoints.probing(address, now)
             asked.add(address)
             limit = attempts.probe_limit(now)
-            told = await self._network.ask(self.name, address, serve_status, limit)
-            if isinstance(told, NoAnswer):
-                return Failure(told.code, "not heard", address, sent=False)
-            self._endpoints.answered(address, told.node, told.term, self.now())
-            self._endpoints.leader_is(told.value.leader, told.value.term)
+            response = await self._network.ask(self.name, address, serve_status, limit)
+            if isinstance(response, NoAnswer):
+                return Failure(response.code, "not heard", address, sent=False)
+            self._endpoints.answered(address, response.node, response.term, self.now())
+            self._endpoints.leader_is(response.value.leader, response.value.term)
 
 
 _LOST_IN_TIME: Mapping[tuple[Reason, StoreOutcome], str] = {
@@ -194,17 +194,17 @@ Raft.
 """
 
 
-def failure_of(told: RequestFailure | NoAnswer, address: str) -> Failure:
-    if isinstance(told, NoAnswer):
-        return Failure(told.code, "no answer", address, sent=True)
-    reason = _LOST_IN_TIME.get((told.reason, told.outcome), told.reason.value)
+def failure_of(response: RequestFailure | NoAnswer, address: str) -> Failure:
+    if isinstance(response, NoAnswer):
+        return Failure(response.code, "no answer", address, sent=True)
+    reason = _LOST_IN_TIME.get((response.reason, response.outcome), response.reason.value)
     return Failure(
         "UNAVAILABLE",
-        told.message,
+        response.message,
         address,
         sent=True,
         reason=reason,
-        outcome=Outcome(told.outcome.value),
-        leader=told.leader,
-        retry_after_ms=told.retry_after_ms,
+        outcome=Outcome(response.outcome.value),
+        leader=response.leader,
+        retry_after_ms=response.retry_after_ms,
     )

@@ -18,9 +18,9 @@ HEALTH_CHECK_S: Final = 1.25
 class GrpcProxy(Grpc):
     """Gives the clients one address for all nodes."""
 
-    def __init__(self, world: World, chance: RandomStream) -> None:
+    def __init__(self, world: World, rng: RandomStream) -> None:
         super().__init__(world.scheduler, world.front, world.nodes)
-        self._chance = chance
+        self._rng = rng
         self._failed_at: dict[str, float] = {}
         self.only: str | None = None
         """The node that gets all new streams, instead of a random node."""
@@ -48,7 +48,7 @@ class GrpcProxy(Grpc):
     def _choose(self) -> str:
         now = self.scheduler.now
         fit = [it for it in self.nodes if now < self._failed_at.get(it, now) + HEALTH_CHECK_S]
-        return self.only or self._chance.pick(fit or list(self.nodes))
+        return self.only or self._rng.pick(fit or list(self.nodes))
 
 
 class _ProxyChannel:

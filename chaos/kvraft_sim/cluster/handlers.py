@@ -95,8 +95,8 @@ def _mutated(
     if isinstance(outcome, RequestFailure):
         done(outcome)
     else:
-        told = MutationResult(outcome.result, outcome.revision)
-        done(Reply(told, node.name, store.term, outcome.index))
+        response = MutationResult(outcome.result, outcome.revision)
+        done(Reply(response, node.name, store.term, outcome.index))
 
 
 def identified(command: Request) -> Serve[CallResult[MutationResult]]:
@@ -119,25 +119,25 @@ def _identified(
         _mutated(node, store, done, outcome)
 
 
-def view[T](look: Callable[[StoreView], T]) -> Serve[CallResult[T]]:
+def view[T](query: Callable[[StoreView], T]) -> Serve[CallResult[T]]:
     """Return a request handler for a linearizable read. The handler waits for a read barrier, and
-    then calls `look` to read from the state machine.
+    then calls `query` to read from the state machine.
     """
-    return lambda node, deadline, done: _view(look, node, deadline, done)
+    return lambda node, deadline, done: _view(query, node, deadline, done)
 
 
 def _view[T](
-    look: Callable[[StoreView], T],
+    query: Callable[[StoreView], T],
     node: SimulatedNode,
     deadline: float,
     done: Answering[CallResult[T]],
 ) -> None:
     store = application(node)
-    store.read_barrier(deadline, lambda denied: _viewed(look, node, store, done, denied))
+    store.read_barrier(deadline, lambda denied: _viewed(query, node, store, done, denied))
 
 
 def _viewed[T](
-    look: Callable[[StoreView], T],
+    query: Callable[[StoreView], T],
     node: SimulatedNode,
     store: Store,
     done: Answering[CallResult[T]],
@@ -147,7 +147,7 @@ def _viewed[T](
         done(denied)
         return
     state = store.store
-    done(Reply(look(state), node.name, store.term, state.index))
+    done(Reply(query(state), node.name, store.term, state.index))
 
 
 def hash_state(
@@ -156,11 +156,11 @@ def hash_state(
     """Ask one node to collect every node's state hash, all computed at the same log index."""
     store = application(node)
 
-    def settled(told: list[StateHash] | RequestFailure) -> None:
-        if isinstance(told, RequestFailure):
-            done(told)
+    def settled(response: list[StateHash] | RequestFailure) -> None:
+        if isinstance(response, RequestFailure):
+            done(response)
         else:
-            done(Reply(told, node.name, store.term, store.store.index))
+            done(Reply(response, node.name, store.term, store.store.index))
 
     store.state_hash(deadline, settled)
 

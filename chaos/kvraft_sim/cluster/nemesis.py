@@ -110,39 +110,39 @@ SAME_NODE = 0.6
 
 def draw_plan(seed: int, names: Sequence[str], horizon: float) -> list[PlannedFault]:
     """Return the fault plan for a seed. All faults start within `horizon` seconds."""
-    chance = RandomStream(seed, "faults")
-    kinds = chance.mix(WEIGHTS)
+    rng = RandomStream(seed, "faults")
+    kinds = rng.mix(WEIGHTS)
     plan: list[PlannedFault] = []
-    pause = chance.pick(PAUSES)
-    time, struck = chance.waiting_time(pause), ""
+    pause = rng.pick(PAUSES)
+    time, struck = rng.waiting_time(pause), ""
     while time < horizon:
-        kind = chance.pick(kinds)
-        nodes = chance.sample(names, len(names) // 2 if kind == "halves" else 2)
+        kind = rng.pick(kinds)
+        nodes = rng.sample(names, len(names) // 2 if kind == "halves" else 2)
         if struck:
             nodes = [struck, *(name for name in nodes if name != struck)][: len(nodes)]
         struck = nodes[0]
         if kind.startswith("client_"):
-            nodes = [chance.pick(CLIENTS), struck]
-        seconds = _draw(chance, _SECONDS.get(kind, _OTHER_SECONDS))
-        amount = _draw(chance, _AMOUNT.get(kind, (0.0, 0.0)))
+            nodes = [rng.pick(CLIENTS), struck]
+        seconds = _draw(rng, _SECONDS.get(kind, _OTHER_SECONDS))
+        amount = _draw(rng, _AMOUNT.get(kind, (0.0, 0.0)))
         plan.append(
             PlannedFault(round(time, 3), kind, tuple(nodes), round(seconds, 3), round(amount, 4))
         )
-        if chance.happens(AT_ONCE):
-            time += chance.spread(*AT_ONCE_SECONDS)
-            struck = struck if chance.happens(SAME_NODE) else ""
+        if rng.happens(AT_ONCE):
+            time += rng.spread(*AT_ONCE_SECONDS)
+            struck = struck if rng.happens(SAME_NODE) else ""
         else:
-            time += chance.waiting_time(pause)
+            time += rng.waiting_time(pause)
             struck = ""
     return plan
 
 
-def _draw(chance: RandomStream, bounds: tuple[float, float]) -> float:
+def _draw(rng: RandomStream, bounds: tuple[float, float]) -> float:
     """Return a random value within `bounds`, from a uniform or log-uniform distribution."""
     low, _ = bounds
-    if low > 0.0 and chance.happens(0.5):
-        return chance.spread(*bounds)
-    return chance.between(*bounds)
+    if low > 0.0 and rng.happens(0.5):
+        return rng.spread(*bounds)
+    return rng.between(*bounds)
 
 
 # -- Locations where corruption must be detected: durable log records and snapshots
@@ -178,16 +178,16 @@ def guarded_spots(disk: SimulatedDisk, disk_id: int) -> list[tuple[str, int]]:
     return [(path, size) for path, size in spots if size]
 
 
-def flip(disk: SimulatedDisk, disk_id: int, chance: RandomStream) -> str | None:
+def flip(disk: SimulatedDisk, disk_id: int, rng: RandomStream) -> str | None:
     """Flip a bit at a position where the node must detect the corruption. Return the file and
     offset, or None if there is no such position.
     """
     spots = guarded_spots(disk, disk_id)
     if not spots:
         return None
-    path, size = chance.pick(spots)
-    offset = chance.below(size)
-    disk.flip_bit(path, offset, chance.below(8))
+    path, size = rng.pick(spots)
+    offset = rng.below(size)
+    disk.flip_bit(path, offset, rng.below(8))
     return f"{path}:{offset}"
 
 
@@ -206,7 +206,7 @@ STOP_SECONDS = (1.0, 2.0)
 """The two timeouts of a graceful shutdown, in seconds: for transferring leadership, and for
 finishing pending requests. The real server uses the same values.
 """
-STOP_LOOK_SECONDS = 0.01
+STOP_POLL_SECONDS = 0.01
 STOP_GRACE_SECONDS = 0.1
 """Time in which a node that shuts down can tell its clients why their calls end."""
 AGAIN_SECONDS = 0.1
@@ -284,8 +284,8 @@ class Nemesis:
         """Start a stopped node, and occasionally crash it again during recovery."""
         if node.process is not None:
             return
-        chance = node.disk_chance
-        steps = chance.below(12) if chance.happens(0.1) else None
+        rng = node.disk_rng
+        steps = rng.below(12) if rng.happens(0.1) else None
         if not node.start(crash_after_steps=steps):
             self._after(0.3, partial(self._start, node))
 
@@ -309,7 +309,7 @@ class Nemesis:
             if node.leads:
                 process.engine.transfer_leadership(None, ended.append)
 
-        def look(since: float, limits: tuple[float, ...]) -> None:
+        def poll(since: float, limits: tuple[float, ...]) -> None:
             if node.process is not process:
                 return
             now = self._world.now
@@ -317,12 +317,12 @@ class Nemesis:
             if not node.paused and (done or now - since > limits[0]):
                 since, limits = now, limits[1:]
             if limits:
-                self._world.scheduler.after(STOP_LOOK_SECONDS, partial(look, since, limits))
+                self._world.scheduler.after(STOP_POLL_SECONDS, partial(poll, since, limits))
             else:
                 self._leave(node, process, fault.seconds)
 
         node.post(begin)
-        look(self._world.now, STOP_SECONDS)
+        poll(self._world.now, STOP_SECONDS)
 
     def _leave(self, node: SimulatedNode, process: Process, seconds: float) -> None:
         """End a shutdown: fail the open calls, exit, and start again after `seconds`."""
@@ -414,7 +414,7 @@ class Nemesis:
             return
         disk_id = node.process.directory.identity.disk_id
         self._crash(node, power=False)
-        spot = flip(node.disk, disk_id, node.disk_chance)
+        spot = flip(node.disk, disk_id, node.disk_rng)
         if spot is None:
             self._after(fault.seconds, partial(self._start, node))
             return

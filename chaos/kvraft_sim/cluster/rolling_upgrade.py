@@ -39,23 +39,23 @@ class RollingUpgrade:
         self._world, self._release = world, release
         position = (seed // UPGRADE_EVERY - 1) % len(OLD_VERSIONS)
         self._old_version = release.version if release else OLD_VERSIONS[position]
-        self._chance = RandomStream(seed, "upgrade")
-        self._last = self._chance.pick(world.names)
+        self._rng = RandomStream(seed, "upgrade")
+        self._last = self._rng.pick(world.names)
         for node in world.nodes.values():
             node.release, node.command_version = release, self._old_version
 
     def start(self, length: float) -> None:
         """Schedule the upgrades and rollbacks. `length` scales their times for a shorter run."""
-        after, chance = self._world.scheduler.after, self._chance
+        after, rng = self._world.scheduler.after, self._rng
         others = [name for name in self._world.names if name != self._last]
         begin, end = REPLACING
-        time = begin + chance.waiting_time(PAUSE)
+        time = begin + rng.waiting_time(PAUSE)
         while time < end:
-            is_old = chance.happens(BACK)
-            after(time * length, partial(self._replace, chance.pick(others), is_old=is_old))
-            time += chance.waiting_time(PAUSE)
+            is_old = rng.happens(BACK)
+            after(time * length, partial(self._replace, rng.pick(others), is_old=is_old))
+            time += rng.waiting_time(PAUSE)
         for number, name in enumerate([*others, self._last]):
-            time = end + number * chance.between(0.1, PAUSE)
+            time = end + number * rng.between(0.1, PAUSE)
             after(time * length, partial(self._replace, name))
 
     def finish(self) -> None:

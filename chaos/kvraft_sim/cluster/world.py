@@ -20,7 +20,7 @@ from kvraft_sim.runtime.syncobj_globals import world_of_nodes
 
 STEP = 0.005
 """Polling interval while waiting for a condition, in seconds."""
-TOLD_S = 0.05
+COMMIT_NOTICE_S = 0.05
 """Seconds within which followers learn of a commit. This covers twice the leader's delay in
 announcing commits, one event loop poll, and the network latency.
 """
@@ -312,7 +312,7 @@ class World:
         acknowledged writes that any running node lacks. If `names` is given, check only those
         nodes.
         """
-        self.run(TOLD_S)
+        self.run(COMMIT_NOTICE_S)
         return self._missing(names)
 
     def _missing(self, names: Iterable[str] | None = None) -> list[int]:

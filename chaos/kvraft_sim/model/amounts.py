@@ -24,8 +24,8 @@ def integer_of(digits: str) -> int:
 def parts_of(text: str) -> tuple[Fraction, int]:
     """Return the mantissa and the exponent of a JSON number."""
     mantissa, *exponent = re.split("[eE]", text)
-    whole, _, places = mantissa.partition(".")
-    value = Fraction(integer_of(whole + places), 10 ** len(places))
+    whole, _, lock_requests = mantissa.partition(".")
+    value = Fraction(integer_of(whole + lock_requests), 10 ** len(lock_requests))
     return value, integer_of(exponent[0]) if exponent and value else 0
 
 

@@ -16,11 +16,11 @@ from kvraft.core.format.commands import Reason
 from kvraft.core.format.results import PutResult, Replayed, Resolved, Result, TxnResult
 from kvraft.core.format.versions import LIFE_CYCLES_SINCE
 from kvraft_sim.model.access import Principal
+from kvraft_sim.model.deduplication import refused
 from kvraft_sim.model.etcd import Etcd
-from kvraft_sim.model.identities import refused
 from kvraft_sim.model.needs import attached_lease, grants_for, parts_of
 from kvraft_sim.model.replies import entries_of
-from kvraft_sim.model.state import Place
+from kvraft_sim.model.state import LockRequest
 from kvraft_sim.model.values import Refusal
 
 ONLY_OF_NODES = (c.Attach, c.Bootstrap, c.MemberDisk, c.NameCluster, c.SetDefaults)
@@ -89,7 +89,7 @@ class Callers(Etcd):
             case c.RenewLeases(lease_ids) if not caller.is_admin:
                 claims += self._use_leases(caller, [it for it in lease_ids if it in self.leases])
             case c.Acquire() | c.Confirm():
-                claims += self._use_place(caller, self.place_of(part.key), ends_lease=False)
+                claims += self._use_place(caller, self.request_of(part.key), ends_lease=False)
             case c.Release():
                 verbs = {grant.verb for grant in caller.grants}
                 _permit(part.of_turn or verbs & {Verb.LOCK, Verb.ADMIN})
@@ -105,7 +105,7 @@ class Callers(Etcd):
         claims, checked = [], 0
         for lease_id in lease_ids:
             size = len(self.keys_of(lease_id)) + sum(
-                len(it.names) for it in self.places_of(lease_id)
+                len(it.names) for it in self.requests_of(lease_id)
             )
             try:
                 _permit(checked + size <= limits.RENEWAL_CHECKED_KEYS)
@@ -126,9 +126,9 @@ class Callers(Etcd):
         """
         keys = set(self.keys_of(lease_id)) - self.leases[lease_id].guests
         _permit(caller.may_each(Verb.WRITE, keys))
-        for place in self.places_of(lease_id):
-            if place.user is None or place.user.user_id == caller.user_id:
-                _permit(caller.may_each(Verb.LOCK, place.names))
+        for record in self.requests_of(lease_id):
+            if record.user is None or record.user.user_id == caller.user_id:
+                _permit(caller.may_each(Verb.LOCK, record.names))
 
     def _use_lease(self, caller: Principal, lease_id: int | None, *, attaches: bool) -> list[Claim]:
         if caller.is_admin or lease_id is None or (lease := self.leases.get(lease_id)) is None:
@@ -137,23 +137,23 @@ class Callers(Etcd):
         _permit(not is_private or lease.owner in (0, caller.user_id))
         if not (attaches and lease.owner == caller.user_id):
             _permit(caller.may_each(Verb.WRITE, self.keys_of(lease_id)))
-            _permit(all(caller.may_each(Verb.LOCK, it.names) for it in self.places_of(lease_id)))
+            _permit(all(caller.may_each(Verb.LOCK, it.names) for it in self.requests_of(lease_id)))
         owned = replace(lease, owner=caller.user_id)
         return [partial(self.leases.update, {lease_id: owned})] if is_private else []
 
     def _use_place(
-        self, caller: Principal, place: Place | None, *, ends_lease: bool
+        self, caller: Principal, record: LockRequest | None, *, ends_lease: bool
     ) -> list[Claim]:
-        if place is None:
+        if record is None:
             return []
-        is_own = place.user is not None and place.user.user_id == caller.user_id
+        is_own = record.user is not None and record.user.user_id == caller.user_id
         if caller.is_admin and not is_own:
             return []
-        _permit(is_own or place.user is None)
-        _permit(all(map(caller.may, grants_for(place.request))))
-        lease_id = place.lease_id if ends_lease or place.own_lease else None
+        _permit(is_own or record.user is None)
+        _permit(all(map(caller.may, grants_for(record.request))))
+        lease_id = record.lease_id if ends_lease or record.own_lease else None
         claims = self._use_lease(caller, lease_id, attaches=not ends_lease)
-        return [*claims, partial(setattr, place, "user", caller)]
+        return [*claims, partial(setattr, record, "user", caller)]
 
     def _use_session(self, session_id: int) -> list[Claim]:
         session = self.identities.sessions.get(session_id)

@@ -20,7 +20,7 @@ from kvraft_sim.model.values import (
     compared,
     digits_of,
     number_of,
-    place,
+    record,
     tokens_of,
 )
 
@@ -144,8 +144,8 @@ class TableEvaluation:
             except Refusal as refusal:
                 self._truths.append(refusal.reason)
             return self._truths[-1], len(self._truths) - 1
-        told = [self._truth(inner, is_negated=is_negated) for inner in part.parts]
-        return told[joined([truth for truth, _ in told], deciding=isinstance(part, AnyOf))]
+        truths = [self._truth(inner, is_negated=is_negated) for inner in part.parts]
+        return truths[joined([truth for truth, _ in truths], deciding=isinstance(part, AnyOf))]
 
     def _clause(self, clause: Clause, *, is_negated: bool) -> Truth:
         key, target, operator = clause.key, clause.target, clause.operator
@@ -182,4 +182,4 @@ class TableEvaluation:
         document = self._documents.parse(entry.value, Refusal(Reason.TOO_LARGE), Refusal(ERROR))
         if target == Target.NUMBER and kind_of(document) is not float:
             raise Refusal(ERROR)
-        return place(document, tokens_of(clause.pointer))
+        return record(document, tokens_of(clause.pointer))

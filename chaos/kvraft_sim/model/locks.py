@@ -35,19 +35,19 @@ from kvraft.core.format.turns import TURN_MS, TURNS
 from kvraft.core.format.versions import JOINT_EXPIRY_SINCE, LIFE_CYCLES_SINCE
 from kvraft.core.tables.history import Cause
 from kvraft.core.tables.locks import LockChange
-from kvraft_sim.model.state import Ended, Lease, Place, State
+from kvraft_sim.model.state import Ended, Lease, LockRequest, State
 from kvraft_sim.model.values import Refusal
 
 NEVER = 1 << 80
 CHOSEN_IDS = 1 << 48
 """Upper bound of the lease IDs that the store assigns when a client does not choose the ID."""
-HOLDERS_TOLD = 16
+HOLDERS_REPORTED = 16
 """Maximum number of current holders' fencing tokens that are reported to a waiting client."""
 
 
-def weight_of_place(place: Place) -> int:
+def weight_of_place(record: LockRequest) -> int:
     """Return the cost of removing a lock request. The total cost per log entry is limited."""
-    return PLACE_ENTRIES + len(place.names)
+    return PLACE_ENTRIES + len(record.names)
 
 
 class Locks(State):
@@ -81,9 +81,9 @@ class Locks(State):
             raise Refusal(Reason.LEASE_NOT_FOUND)
         deadline_ms = self.now_ms + lease.ttl_ms
         self.leases[command.lease_id] = replace(lease, deadline_ms=deadline_ms)
-        for place in self.places_of(command.lease_id):
-            if place.own_lease:
-                self.confirm_place(place)
+        for record in self.requests_of(command.lease_id):
+            if record.own_lease:
+                self.confirm_place(record)
         return LeaseResult(command.lease_id, lease.ttl_ms, lease.ttl_ms)
 
     def revoke(self, command: LeaseRevoke) -> RevokeResult:
@@ -105,8 +105,8 @@ class Locks(State):
     def end(self, lease_id: int, cause: Cause) -> int:
         """Remove a lease, its lock requests and its keys. Return the number of deleted keys."""
         ending = Ending.LEASE_EXPIRED if cause == Cause.EXPIRED else Ending.LEASE_REVOKED
-        for place in self.places_of(lease_id):
-            self.leave(place, ending)
+        for record in self.requests_of(lease_id):
+            self.leave(record, ending)
         self.grant_free_locks()
         keys = self.keys_of(lease_id)
         for key in keys:
@@ -173,44 +173,44 @@ class Locks(State):
 
         A lock that becomes free in the process is never granted to a request that is also expiring.
         """
-        leases, places = self.due()
-        for place in [each for each in places if self.cannot_confirm(each)]:
-            self.confirm_place(place)
-            places.remove(place)
-        own = {place.lease_id for place in places if place.own_lease}
-        self.ending_leases, self.ending_places = own | set(leases), set(places)
+        leases, lock_requests = self.due()
+        for record in [each for each in lock_requests if self.cannot_confirm(each)]:
+            self.confirm_place(record)
+            lock_requests.remove(record)
+        own = {record.lease_id for record in lock_requests if record.own_lease}
+        self.ending_leases, self.ending_places = own | set(leases), set(lock_requests)
         self.expired = leases
         self.grant_pending()
         for lease_id in leases:
             self.end(lease_id, Cause.EXPIRED)
-        for place in places:
-            if place in self.places:
-                if place.is_turn and place.tokens:
-                    for waiter in self.queue(place.names[0]):
+        for record in lock_requests:
+            if record in self.lock_requests:
+                if record.is_turn and record.tokens:
+                    for waiter in self.queue(record.names[0]):
                         self.leave(waiter, Ending.UNATTENDED)
-                timed_out = place.wait_until_ms <= place.attached_until_ms
+                timed_out = record.wait_until_ms <= record.attached_until_ms
                 ending = Ending.TIMED_OUT if timed_out else Ending.UNATTENDED
-                self.end_place(place, ending, Cause.EXPIRED)
+                self.end_request(record, ending, Cause.EXPIRED)
         self.ending_leases, self.ending_places = set(), set()
 
-    def cannot_confirm(self, place: Place) -> bool:
+    def cannot_confirm(self, record: LockRequest) -> bool:
         """Whether the lock was granted, but access control may deny the client's confirmation.
 
         A client must confirm that it has received a lock. Access control may deny that confirmation
         if the lock was requested anonymously, or if the client has since lost its permission.
         """
-        is_anonymous = place.user is None and self.access.mode == Mode.ON
-        is_lock = bool(place.tokens) and not place.is_turn
-        return is_lock and (is_anonymous or self.has_lost_right(place))
+        is_anonymous = record.user is None and self.access.mode == Mode.ON
+        is_lock = bool(record.tokens) and not record.is_turn
+        return is_lock and (is_anonymous or self.has_lost_right(record))
 
-    def has_lost_right(self, place: Place) -> bool:
+    def has_lost_right(self, record: LockRequest) -> bool:
         """Whether the client that made a lock request has lost its permission for those locks."""
-        if place.user is None or place.is_turn or self.access.mode != Mode.ON:
+        if record.user is None or record.is_turn or self.access.mode != Mode.ON:
             return False
-        now = self.access.principal(place.user.caller)
-        return now is None or not now.may_each(Verb.LOCK, place.names)
+        now = self.access.principal(record.user.caller)
+        return now is None or not now.may_each(Verb.LOCK, record.names)
 
-    def due(self) -> tuple[list[int], list[Place]]:
+    def due(self) -> tuple[list[int], list[LockRequest]]:
         """Return the expired leases and lock requests, oldest first.
 
         The result is limited to the number that one log entry may remove.
@@ -221,10 +221,10 @@ class Locks(State):
             for lease_id, lease in self.leases.items()
             if lease.deadline_ms <= now_ms
         ]
-        late_places = [place for place in self.places if place.until_ms <= now_ms]
-        late_places.sort(key=lambda place: (place.until_ms, place.number))
+        late_places = [record for record in self.lock_requests if record.until_ms <= now_ms]
+        late_places.sort(key=lambda record: (record.until_ms, record.number))
         leases: list[int] = []
-        places: list[Place] = []
+        lock_requests: list[LockRequest] = []
         left = self.limits.touched_entries
         for _, lease_id in sorted(late)[:most]:
             weight = self.weight_of(lease_id)
@@ -234,13 +234,15 @@ class Locks(State):
             leases.append(lease_id)
         if leases and self.version >= JOINT_EXPIRY_SINCE:
             leases += self.written_with(leases)
-        for place in late_places[:most]:
-            weight = self.weight_of(place.lease_id) if place.own_lease else weight_of_place(place)
-            if (leases or places) and weight > left:
+        for record in late_places[:most]:
+            weight = (
+                self.weight_of(record.lease_id) if record.own_lease else weight_of_place(record)
+            )
+            if (leases or lock_requests) and weight > left:
                 break
             left -= weight
-            places.append(place)
-        return leases, places
+            lock_requests.append(record)
+        return leases, lock_requests
 
     def written_with(self, expiring: list[int]) -> list[int]:
         """Return the other TTL leases with the deadline and the key's revision of an expiring one.
@@ -257,36 +259,38 @@ class Locks(State):
 
     def weight_of(self, lease_id: int) -> int:
         """Return the cost of removing a lease. The total cost per log entry is limited."""
-        return len(self.keys_of(lease_id)) + sum(map(weight_of_place, self.places_of(lease_id)))
+        return len(self.keys_of(lease_id)) + sum(map(weight_of_place, self.requests_of(lease_id)))
 
     # -- Holders and waiters
 
-    def holders(self, name: bytes) -> list[Place]:
+    def holders(self, name: bytes) -> list[LockRequest]:
         """Return the holders of a lock."""
-        return [place for place in self.places if place.tokens and name in place.names]
+        return [record for record in self.lock_requests if record.tokens and name in record.names]
 
-    def queue(self, name: bytes) -> list[Place]:
+    def queue(self, name: bytes) -> list[LockRequest]:
         """Return the waiters of a lock, in order."""
-        return [place for place in self.places if not place.tokens and name in place.names]
+        return [
+            record for record in self.lock_requests if not record.tokens and name in record.names
+        ]
 
-    def places_of(self, lease_id: int) -> list[Place]:
+    def requests_of(self, lease_id: int) -> list[LockRequest]:
         """Return the lock requests that use a lease."""
-        return [place for place in self.places if place.lease_id == lease_id]
+        return [record for record in self.lock_requests if record.lease_id == lease_id]
 
-    def place_of(self, key: bytes) -> Place | None:
+    def request_of(self, key: bytes) -> LockRequest | None:
         """Return the active lock request with this client-chosen ID, or None."""
-        return next((place for place in self.places if place.request.key == key), None)
+        return next((record for record in self.lock_requests if record.request.key == key), None)
 
-    def holder(self, fence: Fence) -> Place | None:
+    def holder(self, fence: Fence) -> LockRequest | None:
         """Return the lock request that currently holds the given fencing token, or None."""
-        for place in self.holders(fence.lock):
-            if place.tokens[place.names.index(fence.lock)] == fence.token:
-                return place
+        for record in self.holders(fence.lock):
+            if record.tokens[record.names.index(fence.lock)] == fence.token:
+                return record
         return None
 
     def lock_names(self) -> list[bytes]:
         """Return the names of all locks that have a holder or a waiter. Turns are no locks."""
-        return sorted({name for it in self.places if not it.is_turn for name in it.names})
+        return sorted({name for it in self.lock_requests if not it.is_turn for name in it.names})
 
     # -- Granting, first in, first out
 
@@ -302,15 +306,15 @@ class Locks(State):
             room = min(room, request.capacity)
         return len(holders) < room
 
-    def could_hold(self, place: Place) -> bool:
+    def could_hold(self, record: LockRequest) -> bool:
         """Whether a waiting lock request can be granted now.
 
         The request must be first in the queue of each of its locks, and compatible with their
         holders.
         """
-        return place.wait_until_ms > self.now_ms and all(
-            self.queue(name)[0] is place and self.admits(name, place.request)
-            for name in place.names
+        return record.wait_until_ms > self.now_ms and all(
+            self.queue(name)[0] is record and self.admits(name, record.request)
+            for name in record.names
         )
 
     def grant_free_locks(self) -> None:
@@ -331,7 +335,7 @@ class Locks(State):
                     head.wait_until_ms = self.now_ms
                     break
                 self.grants_left -= len(head.names)
-                self.grant_place(head)
+                self.grant_request(head)
 
     def grant_pending(self) -> None:
         """Grant the locks that were postponed because each log entry may grant only a limited
@@ -345,36 +349,42 @@ class Locks(State):
         """Record the locks that are available but not yet granted. The next log entry grants
         them.
         """
-        waited_for = {name for place in self.places if not place.tokens for name in place.names}
+        waited_for = {
+            name for record in self.lock_requests if not record.tokens for name in record.names
+        }
         heads = {self.queue(name)[0] for name in waited_for}
-        self.grantable = {place.names[0] for place in heads if self.could_hold(place)}
+        self.grantable = {record.names[0] for record in heads if self.could_hold(record)}
 
-    def grant_place(self, place: Place) -> None:
+    def grant_request(self, record: LockRequest) -> None:
         """Grant a lock request, and assign its fencing tokens."""
-        waiting_since = place.since_ms
-        place.tokens = tuple(self.next_token + number for number in range(len(place.names)))
-        self.next_token += len(place.names)
-        place.since_ms, place.wait_until_ms = self.now_ms, NEVER
-        lasts_ms = TURN_MS if place.is_turn else self.limits.attach_ms
-        place.attached_until_ms = self.now_ms + lasts_ms
-        self.note(LockRequestState.GRANTED, place, waiting_since)
+        waiting_since = record.since_ms
+        record.tokens = tuple(self.next_token + number for number in range(len(record.names)))
+        self.next_token += len(record.names)
+        record.since_ms, record.wait_until_ms = self.now_ms, NEVER
+        lasts_ms = TURN_MS if record.is_turn else self.limits.attach_ms
+        record.attached_until_ms = self.now_ms + lasts_ms
+        self.note(LockRequestState.GRANTED, record, waiting_since)
 
     def note(
-        self, kind: LockRequestState, place: Place, since_ms: int, ending: Ending | None = None
+        self,
+        kind: LockRequestState,
+        record: LockRequest,
+        since_ms: int,
+        ending: Ending | None = None,
     ) -> None:
         """Record that a lock request has changed state. The change gets the store's next
         revision.
         """
-        request = place.request
+        request = record.request
         change = LockChange(
             revision=self.revision + 1,
             kind=kind,
             key=request.key,
-            place_id=place.number,
-            names=place.names,
-            tokens=place.tokens,
+            place_id=record.number,
+            names=record.names,
+            tokens=record.tokens,
             ending=ending,
-            lease_id=place.lease_id,
+            lease_id=record.lease_id,
             owner=request.owner,
             since_ms=since_ms,
             now_ms=self.now_ms,
@@ -384,32 +394,32 @@ class Locks(State):
 
     # -- Removing lock requests
 
-    def end_place(
-        self, place: Place, ending: Ending, cause: Cause, *, with_lease: bool = False
+    def end_request(
+        self, record: LockRequest, ending: Ending, cause: Cause, *, with_lease: bool = False
     ) -> None:
         """Remove a lock request.
 
         If the store created a lease for this request and the client never received the lock, remove
         that lease too.
         """
-        used = place.tokens and ending != Ending.UNATTENDED
-        self.leave(place, ending)
-        if (with_lease and place.lease_id) or (place.own_lease and not used):
-            self.end(place.lease_id, cause)
+        used = record.tokens and ending != Ending.UNATTENDED
+        self.leave(record, ending)
+        if (with_lease and record.lease_id) or (record.own_lease and not used):
+            self.end(record.lease_id, cause)
         else:
             self.grant_free_locks()
             self.revision += 1
 
-    def leave(self, place: Place, ending: Ending) -> None:
+    def leave(self, record: LockRequest, ending: Ending) -> None:
         """Remove a lock request from the holders and queues of its locks."""
-        self.places.remove(place)
-        self.grantable.update(place.names)
-        released = ending == Ending.RELEASED and place.tokens
+        self.lock_requests.remove(record)
+        self.grantable.update(record.names)
+        released = ending == Ending.RELEASED and record.tokens
         kept_ms = self.limits.released_ms if released else self.limits.ended_ms
         self.remember(
-            place.number, place.request.key, ending, TURN_MS if place.is_turn else kept_ms
+            record.number, record.request.key, ending, TURN_MS if record.is_turn else kept_ms
         )
-        self.note(LockRequestState.ENDED, place, place.since_ms, ending)
+        self.note(LockRequestState.ENDED, record, record.since_ms, ending)
 
     def remember(self, number: int, key: bytes, ending: Ending, kept_ms: int) -> None:
         """Remember why a lock request finished, so that a delayed retry gets the same result."""
@@ -426,9 +436,9 @@ class Locks(State):
 
     def acquire(self, command: Acquire) -> AcquireResult:
         """Grant or queue a new lock request, or return the state of a repeated request."""
-        place = self.place_of(command.key)
-        if place is not None:
-            return self.acquire_again(place, command)
+        record = self.request_of(command.key)
+        if record is not None:
+            return self.acquire_again(record, command)
         ended = self.ending_of(command.key)
         if ended is not None:
             return ended
@@ -449,7 +459,7 @@ class Locks(State):
             self.check_queue(command)
         return self.enter(command, free=free)
 
-    def acquire_again(self, place: Place, command: Acquire) -> AcquireResult:
+    def acquire_again(self, record: LockRequest, command: Acquire) -> AcquireResult:
         """Return the state of a lock request that the client has sent again."""
 
         def wanted(request: Acquire) -> tuple[object, ...]:
@@ -458,12 +468,12 @@ class Locks(State):
         # A retry must use the same lease as the original request. If the store created that lease,
         # the retry may either give the lease's ID or omit it.
         lease_id = command.lease_id
-        has_no_given_lease = place.own_lease or place.is_turn
-        same_lease = has_no_given_lease if lease_id is None else lease_id == place.lease_id
-        if wanted(command) != wanted(place.request) or not same_lease:
+        has_no_given_lease = record.own_lease or record.is_turn
+        same_lease = has_no_given_lease if lease_id is None else lease_id == record.lease_id
+        if wanted(command) != wanted(record.request) or not same_lease:
             raise Refusal(Reason.KEY_REUSED)
-        self.attach_place(place)
-        return self.standing(place)
+        self.attach_place(record)
+        return self.state_of(record)
 
     def enter(self, command: Acquire, *, free: bool) -> AcquireResult:
         """Add a lock request: as a holder if its locks are free, otherwise as a waiter."""
@@ -475,15 +485,15 @@ class Locks(State):
         wait_until_ms = NEVER if command.wait_ms is None else now_ms + command.wait_ms
         attached_until_ms = now_ms + self.limits.attach_ms
         number = self.next_number()
-        place = Place(number, command, lease_id, wait_until_ms, attached_until_ms, now_ms)
-        place.user = self.caller
-        self.places.append(place)
+        record = LockRequest(number, command, lease_id, wait_until_ms, attached_until_ms, now_ms)
+        record.user = self.caller
+        self.lock_requests.append(record)
         if free:
-            self.grant_place(place)
+            self.grant_request(record)
         else:
-            self.note(LockRequestState.QUEUED, place, now_ms)
+            self.note(LockRequestState.QUEUED, record, now_ms)
         self.revision += 1
-        return self.standing(place)
+        return self.state_of(record)
 
     def next_number(self) -> int:
         """Allocate the sequence number of a new lock request."""
@@ -495,14 +505,14 @@ class Locks(State):
 
         Finished requests count too, because the store keeps them for some time.
         """
-        if len(self.places) + len(self.ended) >= self.limits.ended_places:
+        if len(self.lock_requests) + len(self.ended) >= self.limits.ended_places:
             raise Refusal(Reason.OVERLOAD)
 
     def check_turn(self, name: bytes) -> None:
         """Reject a turn if the store, or the key's queue, has too many requests."""
         is_full = len(self.queue(name)) >= self.limits.waiters_per_lock
-        is_full |= len(self.places) + len(self.ended) >= self.limits.ended_places
-        if is_full or sum(place.is_turn for place in self.places) >= TURNS:
+        is_full |= len(self.lock_requests) + len(self.ended) >= self.limits.ended_places
+        if is_full or sum(record.is_turn for record in self.lock_requests) >= TURNS:
             raise Refusal(Reason.TOO_MANY_WAITERS)
 
     def check_lease_of_request(self, command: Acquire) -> None:
@@ -518,7 +528,7 @@ class Locks(State):
             raise Refusal(Reason.LEASE_NOT_FOUND)
         if lease.implicit:
             raise Refusal(Reason.LEASE_FULL)
-        held = sum(len(place.names) for place in self.places_of(command.lease_id))
+        held = sum(len(record.names) for record in self.requests_of(command.lease_id))
         if held + len(command.names) > self.limits.locks_per_lease:
             raise Refusal(Reason.TOO_MANY_LOCKS)
 
@@ -528,7 +538,7 @@ class Locks(State):
         An owner may request a lock only once. All requests must also agree on whether the lock is a
         semaphore, and on its capacity.
         """
-        involved = [each for each in self.places if set(each.names) & set(command.names)]
+        involved = [each for each in self.lock_requests if set(each.names) & set(command.names)]
         if command.owner and any(each.request.owner == command.owner for each in involved):
             raise Refusal(Reason.ALREADY_HELD)
         kind = _kind(command)
@@ -544,32 +554,34 @@ class Locks(State):
 
     def would_wait_for_itself(self, command: Acquire) -> bool:
         """Whether the wait-for graph would have a cycle if this request were queued."""
-        seen: set[Place] = set()
-        following = [Place(NEVER, command, 0, NEVER, NEVER, self.now_ms)]
+        seen: set[LockRequest] = set()
+        following = [LockRequest(NEVER, command, 0, NEVER, NEVER, self.now_ms)]
         while following:
             for other in self.blockers(following.pop()):
                 owner = other.request.owner
                 if owner == command.owner:
                     return True
-                same = [each for each in self.places if owner and each.request.owner == owner]
+                same = [
+                    each for each in self.lock_requests if owner and each.request.owner == owner
+                ]
                 more = [each for each in same or [other] if not each.tokens and each not in seen]
                 seen.update(more)
                 following += more
         return False
 
-    def blockers(self, place: Place) -> Iterable[Place]:
+    def blockers(self, record: LockRequest) -> Iterable[LockRequest]:
         """Return the lock requests that must finish before this one can be granted.
 
         For a semaphore the result is empty, because a release by any holder frees a slot.
         """
-        request = place.request
+        request = record.request
         if request.mode == LockMode.COUNTED and request.capacity > 1:
             return []
         ahead = [
             other
             for name in request.names
             for other in self.holders(name) + self.queue(name)
-            if other.number < place.number
+            if other.number < record.number
         ]
         shared = LockMode.SHARED
         return [each for each in ahead if not each.request.mode == request.mode == shared]
@@ -578,35 +590,40 @@ class Locks(State):
 
     def attach(self, command: Attach) -> AttachResult:
         """Apply the keepalives of several waiting lock requests."""
-        there = [each for number in command.places for each in self.places if each.number == number]
-        for place in there:
-            self.attach_place(place)
+        there = [
+            each
+            for number in command.places
+            for each in self.lock_requests
+            if each.number == number
+        ]
+        for record in there:
+            self.attach_place(record)
         return AttachResult(len(there))
 
-    def attach_place(self, place: Place) -> None:
+    def attach_place(self, record: LockRequest) -> None:
         """Extend the keepalive deadline of a waiting lock request."""
-        if not (place.tokens or self.has_lost_right(place)):
-            place.attached_until_ms = self.now_ms + self.limits.attach_ms
+        if not (record.tokens or self.has_lost_right(record)):
+            record.attached_until_ms = self.now_ms + self.limits.attach_ms
 
     def confirm(self, command: Confirm) -> AcquireResult:
         """Record that the client has acknowledged the grant of its lock."""
-        place = self.place_of(command.key)
-        if place is not None:
-            self.confirm_place(place)
-            return self.standing(place)
+        record = self.request_of(command.key)
+        if record is not None:
+            self.confirm_place(record)
+            return self.state_of(record)
         ended = self.ending_of(command.key)
         if ended is None:
             raise Refusal(Reason.LOCK_NOT_FOUND)
         return ended
 
-    def confirm_place(self, place: Place) -> None:
+    def confirm_place(self, record: LockRequest) -> None:
         """Mark a granted lock as acknowledged, so that it is held for as long as its lease lasts.
 
         If the request is still waiting, extend its keepalive deadline instead.
         """
-        self.attach_place(place)
-        if place.tokens and not place.is_turn:
-            place.attached_until_ms = NEVER
+        self.attach_place(record)
+        if record.tokens and not record.is_turn:
+            record.attached_until_ms = NEVER
 
     def release(self, command: Release) -> ReleaseResult:
         """Release a lock, or cancel a waiting lock request.
@@ -614,22 +631,22 @@ class Locks(State):
         If the request has not arrived yet, record it as released, so that it cannot be granted
         later.
         """
-        place = self.released(command)
-        if place is None and command.of_turn:
+        record = self.released(command)
+        if record is None and command.of_turn:
             return ReleaseResult(False)
-        if place is None and command.key is not None and self.ending_of(command.key) is None:
+        if record is None and command.key is not None and self.ending_of(command.key) is None:
             self.check_memory()
             self.remember(self.next_number(), command.key, Ending.RELEASED, self.limits.ended_ms)
-        if place is None or (command.unless_confirmed and place.attached_until_ms == NEVER):
+        if record is None or (command.unless_confirmed and record.attached_until_ms == NEVER):
             return ReleaseResult(False)
-        self.end_place(place, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease)
+        self.end_request(record, Ending.RELEASED, Cause.REVOKED, with_lease=command.end_lease)
         return ReleaseResult(True)
 
-    def released(self, command: Release) -> Place | None:
+    def released(self, command: Release) -> LockRequest | None:
         """Return the active lock request that a release command refers to, or None."""
         if command.key is not None:
-            place = self.place_of(command.key)
-            return None if place and command.of_turn and not place.is_turn else place
+            record = self.request_of(command.key)
+            return None if record and command.of_turn and not record.is_turn else record
         assert command.fence is not None
         return self.holder(command.fence)
 
@@ -639,8 +656,8 @@ class Locks(State):
         """Return the state of the lock request with this client-chosen ID, or None if it is
         unknown.
         """
-        place = self.place_of(key)
-        return self.ending_of(key) if place is None else self.standing(place)
+        record = self.request_of(key)
+        return self.ending_of(key) if record is None else self.state_of(record)
 
     def ending_of(self, key: bytes) -> AcquireResult | None:
         """Return the final state of a finished lock request, or None if there
@@ -651,23 +668,25 @@ class Locks(State):
                 return AcquireResult(ended.number, LockRequestState.ENDED, ending=ended.ending)
         return None
 
-    def standing(self, place: Place) -> AcquireResult:
+    def state_of(self, record: LockRequest) -> AcquireResult:
         """Return the state of an active lock request: granted or queued."""
-        if place.tokens:
+        if record.tokens:
             fences = (
-                () if place.is_turn else tuple(map(Fence, place.names, place.tokens, strict=False))
+                ()
+                if record.is_turn
+                else tuple(map(Fence, record.names, record.tokens, strict=False))
             )
-            return AcquireResult(place.number, LockRequestState.GRANTED, place.lease_id, fences)
-        tokens = [token for name in place.names for token, _ in self.tokens_of(name)]
+            return AcquireResult(record.number, LockRequestState.GRANTED, record.lease_id, fences)
+        tokens = [token for name in record.names for token, _ in self.tokens_of(name)]
         return AcquireResult(
-            place.number,
+            record.number,
             LockRequestState.QUEUED,
-            place.lease_id,
-            position=max(self.queue(name).index(place) for name in place.names),
-            holders=tuple(tokens[:HOLDERS_TOLD]),
+            record.lease_id,
+            position=max(self.queue(name).index(record) for name in record.names),
+            holders=tuple(tokens[:HOLDERS_REPORTED]),
         )
 
-    def tokens_of(self, name: bytes) -> list[tuple[int, Place]]:
+    def tokens_of(self, name: bytes) -> list[tuple[int, LockRequest]]:
         """Return the (token, holder) pairs of a lock, sorted by token."""
         held = [(each.tokens[each.names.index(name)], each) for each in self.holders(name)]
         return sorted(held, key=lambda pair: pair[0])
@@ -678,8 +697,8 @@ class Locks(State):
         if not held and not queue:
             return None
         capacity = (queue or [held[0][1]])[0].request.capacity
-        holders = tuple(_described(place, token) for token, place in held[:limit])
-        waiters = tuple(_described(place, 0) for place in queue[:limit])
+        holders = tuple(_described(record, token) for token, record in held[:limit])
+        waiters = tuple(_described(record, 0) for record in queue[:limit])
         return LockDescription(name, capacity, holders, waiters, len(held), len(queue))
 
     # -- Fences and guards
@@ -691,10 +710,10 @@ class Locks(State):
         """
         self.fenced = set()
         for fence in fences:
-            place = self.holder(fence)
-            if place is None:
+            record = self.holder(fence)
+            if record is None:
                 raise Refusal(Reason.STALE_FENCE)
-            if place.request.mode == LockMode.EXCLUSIVE:
+            if record.request.mode == LockMode.EXCLUSIVE:
                 self.fenced.add(fence.lock)
 
     def check_guard(self, key: bytes) -> None:
@@ -732,14 +751,14 @@ def _kind(request: Acquire) -> tuple[bool, int]:
     return request.mode == LockMode.COUNTED, request.capacity
 
 
-def _described(place: Place, token: int) -> LockRequestDescription:
-    request = place.request
+def _described(record: LockRequest, token: int) -> LockRequestDescription:
+    request = record.request
     return LockRequestDescription(
-        place.number,
+        record.number,
         request.owner,
-        place.lease_id,
+        record.lease_id,
         request.mode,
         token,
-        place.since_ms,
+        record.since_ms,
         request.max_hold_ms,
     )

@@ -20,7 +20,7 @@ from kvraft.core.tables.history import Cause, Event, Revision
 from kvraft.core.tables.keyspace import Record
 from kvraft.core.tables.locks import LockChange
 from kvraft_sim.model.access import Directory, Principal
-from kvraft_sim.model.identities import Deduplication
+from kvraft_sim.model.deduplication import Deduplication
 from kvraft_sim.model.quotas import Quotas
 from kvraft_sim.model.values import Documents
 
@@ -58,7 +58,7 @@ class Login(NamedTuple):
 
 
 @dataclass(slots=True, eq=False)
-class Place:
+class LockRequest:
     """A lock request, which holds or waits for one or more locks."""
 
     number: int
@@ -164,7 +164,7 @@ class State:
 
     leases: dict[int, Lease] = field(default_factory=dict)
     next_lease_id: int = 1
-    places: list[Place] = field(default_factory=list)
+    lock_requests: list[LockRequest] = field(default_factory=list)
     """The granted and waiting lock requests, in order of arrival."""
     next_place: int = 1
     next_token: int = 1
@@ -200,7 +200,7 @@ class State:
     unix_ms: int = 0
     grants_left: int = 0
     ending_leases: set[int] = field(default_factory=set)
-    ending_places: set[Place] = field(default_factory=set)
+    ending_places: set[LockRequest] = field(default_factory=set)
 
     # The following fields describe the command that is being applied.
     events: list[tuple[bytes, Record | None, Record | None]] = field(default_factory=list)

@@ -36,7 +36,7 @@ from kvraft.core.tables.history import Cause
 from kvraft_sim.model.access import Principal
 from kvraft_sim.model.accounts import Accounts
 from kvraft_sim.model.callers import concealed
-from kvraft_sim.model.identities import Deduplication, Outcome, as_floats, refused
+from kvraft_sim.model.deduplication import Deduplication, Outcome, as_floats, refused
 from kvraft_sim.model.replies import trimmed
 from kvraft_sim.model.state import AuditRecord, bytes_of
 from kvraft_sim.model.values import Documents, Refusal
@@ -81,7 +81,7 @@ class Model(Accounts):
             self.next_lease_id += REVISION_LEAP
             self.next_place += REVISION_LEAP
             self.next_token += REVISION_LEAP
-        self.places, self.grantable = [], set()
+        self.lock_requests, self.grantable = [], set()
         known = self.identities
         self.identities = Deduplication(known.next_session_id + REVISION_LEAP, keys=known.keys)
         self.forgotten, self.history_bytes = len(self.history), 0
@@ -146,9 +146,9 @@ class Model(Accounts):
         if identity is None:
             return self.release_after(self.attempt(*content), request.release)
         asked = as_floats(content)
-        told = known.find(identity, asked, self.now_ms, self.limits)
-        if told is not None:
-            return told
+        stored = known.find(identity, asked, self.now_ms, self.limits)
+        if stored is not None:
+            return stored
         result = self.attempt(*content)
         if result != refused(Reason.OVERLOAD):
             known.record(identity, Outcome(asked, result, self.revision, self.now_ms))
@@ -335,7 +335,7 @@ class Model(Accounts):
         if isinstance(limits, str):
             raise Refusal(Reason.INVALID)
         if limits.holders_per_lock != self.limits.holders_per_lock:
-            self.grantable |= {name for place in self.places for name in place.names}
+            self.grantable |= {name for record in self.lock_requests for name in record.names}
         self.limits = limits
         return LimitsResult(limits)
 

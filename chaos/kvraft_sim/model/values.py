@@ -201,7 +201,7 @@ def step(value: Any, token: str) -> Any:
     return MISSING
 
 
-def place(value: Any, tokens: Sequence[str]) -> Any:
+def record(value: Any, tokens: Sequence[str]) -> Any:
     """Return the part of a JSON value at a path, or MISSING if the path does not exist."""
     for token in tokens:
         value = step(value, token)
@@ -256,11 +256,11 @@ class Evaluation:
         if isinstance(part, Not):
             is_true, index = self._truth(part.part)
             return not is_true, index
-        told = [self._truth(inner) for inner in part.parts]
+        truths = [self._truth(inner) for inner in part.parts]
         # An OR is decided by its first true operand, and an AND by its first false operand.
         deciding = isinstance(part, AnyOf)
-        decided = [index for is_true, index in told if is_true == deciding]
-        return (deciding, decided[0]) if decided else (not deciding, told[0][1])
+        decided = [index for is_true, index in truths if is_true == deciding]
+        return (deciding, decided[0]) if decided else (not deciding, truths[0][1])
 
     def _clause(self, clause: Clause) -> tuple[bool, int]:
         index = next(self._numbers)
@@ -310,7 +310,7 @@ class Evaluation:
         if clause.target == Target.VALUE or (clause.target == Target.EXISTS and not clause.pointer):
             return entry.value
         document = self._documents.parse(entry.value, Mismatch(), Mismatch())
-        return place(document, tokens_of(clause.pointer))
+        return record(document, tokens_of(clause.pointer))
 
 
 def type_of(value: Any) -> type:
@@ -459,7 +459,7 @@ def reshaped(draft: Draft, action: Action) -> bool:
         if depth_of(operand) + len(tokens) > DEPTH:
             raise Refusal(Reason.TOO_LARGE)
     holder = {"": draft.root()}  # wrap the document so its root needs no special case
-    parent = place(holder, ["", *tokens][:-1])
+    parent = record(holder, ["", *tokens][:-1])
     token = ["", *tokens][-1]
     there = MISSING if absent and not tokens else step(parent, token)
     if removing:

@@ -247,10 +247,10 @@ class Writes(Locks):
 
     def set_invariant(self, command: c.SetInvariant) -> InvariantResult:
         """Set or remove a constraint on a key or prefix: a numeric range, or immutability."""
-        place = (command.key, command.is_prefix)
-        before = self.invariants.get(place)
+        record = (command.key, command.is_prefix)
+        before = self.invariants.get(record)
         if (command.minimum, command.maximum, command.immutable) == (None, None, False):
-            self.invariants.pop(place, None)
+            self.invariants.pop(record, None)
         else:
             if before is None and len(self.invariants) >= self.limits.invariants:
                 raise Refusal(Reason.TOO_MANY_INVARIANTS)
@@ -258,9 +258,9 @@ class Writes(Locks):
             more = command.is_prefix and len(command.key) not in sizes
             if more and len(sizes) >= self.limits.prefix_lengths:
                 raise Refusal(Reason.TOO_MANY_INVARIANTS)
-            self.invariants[place] = command
-        self.revision += before != self.invariants.get(place)
-        return InvariantResult(*place)
+            self.invariants[record] = command
+        self.revision += before != self.invariants.get(record)
+        return InvariantResult(*record)
 
     def invariants_on(self, key: bytes) -> list[c.SetInvariant]:
         """Return the constraints that apply to a key, including those set on a prefix of the

@@ -17,8 +17,8 @@ STALL_S: Final = (0.001, 1.0)
 class Load:
     """Randomly delays a node's request handlers. If `fraction` is 0, work takes no time."""
 
-    def __init__(self, chance: RandomStream, fraction: float = 0.0) -> None:
-        self._chance = chance
+    def __init__(self, rng: RandomStream, fraction: float = 0.0) -> None:
+        self._rng = rng
         self.fraction = fraction
         """The probability that work is expensive, that the loop lags, and that a send blocks."""
         self._worked_s = 0.0
@@ -33,11 +33,11 @@ class Load:
 
     def lag(self) -> float:
         """Return the seconds until a callback that is ready may run."""
-        return self._chance.spread(*LAG_S) if self._strikes() else 0.0
+        return self._rng.spread(*LAG_S) if self._strikes() else 0.0
 
     def stall(self) -> float:
         """Return the seconds for which flow control blocks the next response to a client."""
-        return self._chance.spread(*STALL_S) if self._strikes() else 0.0
+        return self._rng.spread(*STALL_S) if self._strikes() else 0.0
 
     def _strikes(self) -> bool:
-        return self.fraction > 0.0 and self._chance.happens(self.fraction)
+        return self.fraction > 0.0 and self._rng.happens(self.fraction)

@@ -235,10 +235,10 @@ class Streams:
     """Delivers data on all connections, simulating latency, bandwidth and socket buffers."""
 
     def __init__(
-        self, scheduler: Scheduler, chance: RandomStream, on_malformed: Callable[[Connection], None]
+        self, scheduler: Scheduler, rng: RandomStream, on_malformed: Callable[[Connection], None]
     ) -> None:
         self._scheduler = scheduler
-        self._random = chance.random
+        self._random = rng.random
         self._on_malformed = on_malformed
         self.hosts: dict[str, NodeHost] = {}
         self.taps: list[Tap] = []
@@ -355,7 +355,7 @@ class Network:
     def __init__(
         self,
         scheduler: Scheduler,
-        chance: RandomStream,
+        rng: RandomStream,
         names: list[str],
         *,
         delay: tuple[float, float],
@@ -363,7 +363,7 @@ class Network:
         flow: Flow,
     ) -> None:
         self._scheduler = scheduler
-        self._chance = chance
+        self._rng = rng
         self._timing = timing
         self._flow = flow
         self.links = {(a, b): Link(a, b, delay) for a in names for b in names if a != b}
@@ -389,7 +389,7 @@ class Network:
         self._cuts: dict[tuple[str, str], int] = {}
         self._serial = 0
         self.streams = Streams(
-            scheduler, chance, lambda connection: self._end(connection, connection.link.target)
+            scheduler, rng, lambda connection: self._end(connection, connection.link.target)
         )
 
     @property
@@ -462,8 +462,8 @@ class Network:
             if refused is None:
                 engine.on_introduced(answer)
             else:
-                told = _as_received(refused)
-                engine.on_dial_failed(ANY_MEMBER, host.address_of(ANY_MEMBER), told)
+                notice = _as_received(refused)
+                engine.on_dial_failed(ANY_MEMBER, host.address_of(ANY_MEMBER), notice)
 
         delay = self.streams.delay(self.links[name, source])
         self._scheduler.after(delay, lambda: host.post(arrive))
@@ -571,7 +571,7 @@ class Network:
             living = self._accepted.get((hello.name, target))
             self._accept(connection, hello)
             connection.source_open = False
-            self._tell(connection, target)
+            self._notify(connection, target)
             if living is not None and not living.target_open:
                 self._news(living, hello.name)
 
@@ -649,7 +649,7 @@ class Network:
         # If the target node has moved to another address, the dialed address refuses or ignores the
         # connection.
         if connection.address.lower() != target.address_of(link.target):
-            reach = Reach.SILENT if self._chance.happens(0.5) else Reach.REFUSING
+            reach = Reach.SILENT if self._rng.happens(0.5) else Reach.REFUSING
         if link.cut or reach is Reach.SILENT:  # Retry later, as TCP retransmits its SYN.
             again = partial(self._on_dial_arrives, connection, hello)
             self._scheduler.after(self._timing.redial_ms / 1000.0, again)
@@ -666,8 +666,10 @@ class Network:
         refused = target.engine().check_hello(hello)
         if refused is not None:
             target.note(f"refuses {link.source}: {refused}")
-            told = _as_received(refused)
-            fail = partial(self._fail, connection, str(refused), refused=bool(told), told=told)
+            notice = _as_received(refused)
+            fail = partial(
+                self._fail, connection, str(refused), refused=bool(notice), notice=notice
+            )
             self.streams.later(connection, fail)
             return
         if not target.engine().may_greet:
@@ -717,7 +719,7 @@ class Network:
         self._drop_inbound(name, peer)
         stale = self._open.get((name, peer))
         if stale is not None and stale.is_up:
-            self._tell(stale, name)
+            self._notify(stale, name)
             if peer in self._namesakes:  # The previous process may still be running.
                 self._news(stale, stale.link.target)
 
@@ -740,9 +742,9 @@ class Network:
         reason: str,
         *,
         refused: bool = False,
-        told: Problem | None = None,
+        notice: Problem | None = None,
     ) -> None:
-        """Handle a failed connection attempt. `told` is the peer's rejection, if it sent one."""
+        """Handle a failed connection attempt. `notice` is the peer's rejection, if it sent one."""
         if not connection.is_dialling:
             return
         link = connection.link
@@ -751,7 +753,7 @@ class Network:
         source = self.hosts[link.source]
         source.note(f"dial of {link.target} failed: {reason}")
         peer, address = link.target_node, connection.address
-        source.post(lambda: source.engine().on_dial_failed(peer, address, told))
+        source.post(lambda: source.engine().on_dial_failed(peer, address, notice))
         timing = self._timing
         self._redial(link, timing.refused_redial_ms if refused else timing.redial_ms)
 
@@ -765,7 +767,7 @@ class Network:
         number = self._serial
         self._waiting[key] = number
         source = self.hosts[link.source]
-        pause = pause_ms / 1000.0 * (1.0 + self._chance.random() / 2)
+        pause = pause_ms / 1000.0 * (1.0 + self._rng.random() / 2)
         dial = partial(self._dial_if_waiting, key, number)
         self._scheduler.after(pause, lambda: source.post(dial))
 
@@ -789,7 +791,7 @@ class Network:
     def _end(self, connection: Connection, by: str) -> None:
         """Close a connection. Notify node `by` now, and the other node after the link latency."""
         link = connection.link
-        self._tell(connection, by)
+        self._notify(connection, by)
         other = link.target if by == link.source else link.source
         self._news(connection, other)
 
@@ -798,32 +800,32 @@ class Network:
             again = partial(self._news, connection, other)
             self._scheduler.after(self._timing.redial_ms / 1000.0, again)
         else:
-            self.streams.later(connection, partial(self._tell, connection, other))
+            self.streams.later(connection, partial(self._notify, connection, other))
 
     def _break(self, connection: Connection, keep: int) -> None:
         """Reset a connection at both ends, after delivering the first `keep` messages in flight."""
         while keep > 0 and connection.target_open and (data := connection.take()) is not None:
             self.streams.hand_over(connection, data)
             keep -= 1
-        self._tell(connection, connection.link.source)
-        self._tell(connection, connection.link.target)
+        self._notify(connection, connection.link.source)
+        self._notify(connection, connection.link.target)
 
-    def _tell(self, connection: Connection, name: str) -> None:
+    def _notify(self, connection: Connection, name: str) -> None:
         """Close node `name`'s end of a connection, and notify that node."""
         link = connection.link
         host = self.hosts[name]
         if name == link.source and connection.source_open:
             was_up = connection.is_up
             self._drop_end(connection, name)
-            told = partial(self._tell_source, connection, was_up=was_up)
-            host.post(told)
+            notice = partial(self._notify_source, connection, was_up=was_up)
+            host.post(notice)
             lived = (self._scheduler.now - connection.up_since) * 1000.0
             held = was_up and lived > self._timing.refused_redial_ms
             self._redial(link, 0 if held else self._timing.redial_ms)
         elif name == link.target and connection.target_open:
-            host.post(partial(self._tell_target, connection))
+            host.post(partial(self._notify_target, connection))
 
-    def _tell_source(self, connection: Connection, *, was_up: bool) -> None:
+    def _notify_source(self, connection: Connection, *, was_up: bool) -> None:
         link = connection.link
         engine = self.hosts[link.source].engine()
         if was_up:
@@ -831,7 +833,7 @@ class Network:
         else:
             engine.on_dial_failed(link.target_node, connection.address)
 
-    def _tell_target(self, connection: Connection) -> None:
+    def _notify_target(self, connection: Connection) -> None:
         if connection.target_open:
             link = connection.link
             self._drop_end(connection, link.target)

@@ -21,8 +21,8 @@ class CurrentNode(Protocol):
     """Returns this node's next random number in [0, 1)."""
 
 
-def _nobody() -> float:
-    raise AssertionError("PySyncObj asks for time or chance outside any node's step")
+def _outside_a_step() -> float:
+    raise AssertionError("PySyncObj asks for time or randomness outside any node's step")
 
 
 class _NoCurrentNode:
@@ -31,8 +31,8 @@ class _NoCurrentNode:
     """
 
     def __init__(self) -> None:
-        self.local_time: Callable[[], float] = _nobody
-        self.random: Callable[[], float] = _nobody
+        self.local_time: Callable[[], float] = _outside_a_step
+        self.random: Callable[[], float] = _outside_a_step
 
 
 _globals = vars(syncobj)
@@ -43,7 +43,7 @@ _globals = vars(syncobj)
 def world_of_nodes() -> Iterator[None]:
     """While this context is active, PySyncObj uses the running node's clock and random numbers."""
     before = syncobj.monotonicTime, syncobj.random
-    syncobj.monotonicTime, syncobj.random = _nobody, _NoCurrentNode()
+    syncobj.monotonicTime, syncobj.random = _outside_a_step, _NoCurrentNode()
     try:
         yield
     finally:

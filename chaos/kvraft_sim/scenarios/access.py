@@ -48,18 +48,18 @@ class AccessClients(Clients):
 
     def __init__(self, world: World, seed: int, horizon: float) -> None:
         super().__init__(world, seed, horizon, ())
-        model, self._chance = self.model.model, RandomStream(seed, "access clients")
+        model, self._rng = self.model.model, RandomStream(seed, "access clients")
         self._frontend = AccessFrontend(world, self.model)
         self._number = self._records.numbers.next
-        self._changes = AccessCommands(self._chance, model, KEYS, LOCKS)
-        self._etcd = EtcdCommands(self._chance, model, KEYS, self._number, LEASE_IDS)
-        self._kinds = (*self._chance.mix(MIX), *self._chance.mix({"change": 2}), *MIX)
+        self._changes = AccessCommands(self._rng, model, KEYS, LOCKS)
+        self._etcd = EtcdCommands(self._rng, model, KEYS, self._number, LEASE_IDS)
+        self._kinds = (*self._rng.mix(MIX), *self._rng.mix({"change": 2}), *MIX)
         self._secrets: list[Secret] = [""]
         """The credentials that clients have used. Many of them are no longer valid."""
 
     def prepare(self) -> None:
         """Create the users and roles. Most runs begin with access control on."""
-        world, model, mode = self._world, self.model.model, self._chance.pick(MODES)
+        world, model, mode = self._world, self.model.model, self._rng.pick(MODES)
         give_up_at = world.now + 4 * TIMEOUT
         while (self._changes.missing() or model.access.mode != mode) and world.now < give_up_at:
             commands = (self._changes.missing() or SetAccess(mode) for _ in range(8))
@@ -89,11 +89,11 @@ class AccessClients(Clients):
         self._frontend.close()
 
     def _send_burst(self) -> None:
-        chance = self._chance
+        rng = self._rng
         if self._horizon <= 0.0:
             self.open_store()
             return
-        self._world.scheduler.after(chance.waiting_time(PAUSE), self._send_burst)
+        self._world.scheduler.after(rng.waiting_time(PAUSE), self._send_burst)
         actions: dict[str, Callable[[Secret], None]] = {
             "change": lambda _: self._write(ADMIN, self._changes.change()),
             "write": lambda secret: self._write(secret, self._identified(self._mutation())),
@@ -103,16 +103,16 @@ class AccessClients(Clients):
             "read": self._read,
             "watch": self._watch,
         }
-        for _ in range(chance.integer(2, 8)):
-            actions[chance.pick(self._kinds)](self._secret())
+        for _ in range(rng.integer(2, 8)):
+            actions[rng.pick(self._kinds)](self._secret())
 
     def _secret(self) -> Secret:
         """Return a credential that is usually valid."""
-        chance = self._chance
-        user = self.model.model.access.users.get(chance.pick(USERS))
-        if user is None or not user.proofs or chance.happens(0.1):
-            return chance.pick(("", *self._secrets[-20:]))
-        self._secrets.append(chance.pick(user.proofs).secret)
+        rng = self._rng
+        user = self.model.model.access.users.get(rng.pick(USERS))
+        if user is None or not user.proofs or rng.happens(0.1):
+            return rng.pick(("", *self._secrets[-20:]))
+        self._secrets.append(rng.pick(user.proofs).secret)
         return self._secrets[-1]
 
     def _send(self, serve: Callable[[SimulatedNode], None]) -> None:
@@ -124,8 +124,8 @@ class AccessClients(Clients):
             serve(node)
             respond(None)
 
-        world, chance = self._world, self._chance
-        world.front.ask(chance.pick(CLIENTS), chance.pick(world.names), arrive, TIMEOUT)
+        world, rng = self._world, self._rng
+        world.front.ask(rng.pick(CLIENTS), rng.pick(world.names), arrive, TIMEOUT)
 
     # -- Commands
 
@@ -143,41 +143,41 @@ class AccessClients(Clients):
         return c.Request(mutation, None, c.KeyRequestId(self._number()), fences)
 
     def _mutation(self) -> c.Mutation:
-        first, second, third = self._chance.sample(KEYS, 3)
-        if self._chance.happens(0.5):
+        first, second, third = self._rng.sample(KEYS, 3)
+        if self._rng.happens(0.5):
             return self._operation(first)
         inner = c.Txn(self._condition(), (self._operation(second),), (c.Get(third),))
         return c.Txn(self._condition(), (self._operation(first), inner))
 
     def _operation(self, key: bytes) -> c.Put | c.Delete:
-        chance = self._chance
-        if chance.happens(0.2):
-            return c.Delete(key, return_previous=chance.happens(0.3))
-        lease_id = self._lease_id() if chance.happens(0.2) else None
-        return c.Put(key, self._number(), lease_id, return_previous=chance.happens(0.3))
+        rng = self._rng
+        if rng.happens(0.2):
+            return c.Delete(key, return_previous=rng.happens(0.3))
+        lease_id = self._lease_id() if rng.happens(0.2) else None
+        return c.Put(key, self._number(), lease_id, return_previous=rng.happens(0.3))
 
     def _condition(self) -> Clause | None:
-        clause = Clause(self._chance.pick(KEYS), Target.EXISTS, Operator.EQ, (True,))
-        return clause if self._chance.happens(0.5) else None
+        clause = Clause(self._rng.pick(KEYS), Target.EXISTS, Operator.EQ, (True,))
+        return clause if self._rng.happens(0.5) else None
 
     def _lease_id(self) -> int:
-        return self._chance.pick(sorted(self.model.model.leases) or (1,))
+        return self._rng.pick(sorted(self.model.model.leases) or (1,))
 
     def _lease_command(self) -> c.Command:
-        lease_id, grant = self._lease_id(), c.LeaseGrant(self._chance.pick(TTLS_MS))
+        lease_id, grant = self._lease_id(), c.LeaseGrant(self._rng.pick(TTLS_MS))
         commands = grant, c.LeaseKeepAlive(lease_id), c.LeaseRevoke(lease_id)
-        return commands[self._chance.below(len(commands))]
+        return commands[self._rng.below(len(commands))]
 
     def _lock(self, secret: Secret) -> None:
-        chance, key = self._chance, self._number()
-        command = c.Acquire(key, (chance.pick(LOCKS),), ttl_ms=chance.pick(TTLS_MS))
+        rng, key = self._rng, self._number()
+        command = c.Acquire(key, (rng.pick(LOCKS),), ttl_ms=rng.pick(TTLS_MS))
 
         def hold(grant: AcquireResult) -> None:
-            put = self._identified(c.Put(chance.pick(KEYS), self._number()), *grant.fences)
+            put = self._identified(c.Put(rng.pick(KEYS), self._number()), *grant.fences)
             steps: list[c.Command] = [c.Confirm(key), put, c.Release(key, end_lease=True)]
-            pause = chance.spread(0.01, 0.3)
+            pause = rng.spread(0.01, 0.3)
             for number, step in enumerate(steps, 1):
-                sender = secret if chance.happens(0.9) else self._secret()
+                sender = secret if rng.happens(0.9) else self._secret()
                 self._world.scheduler.after(number * pause, partial(self._write, sender, step))
 
         self._send(lambda node: self._frontend.acquire(node, secret, command, hold))
@@ -185,28 +185,28 @@ class AccessClients(Clients):
     # -- Reads and watches
 
     def _span(self) -> tuple[bytes, bytes | None]:
-        start, end = sorted(self._chance.sample((b"", *KEYS), 2))
-        return start, None if self._chance.happens(0.2) else end
+        start, end = sorted(self._rng.sample((b"", *KEYS), 2))
+        return start, None if self._rng.happens(0.2) else end
 
     def _recent_revision(self) -> int:
-        return max(2, self.model.model.revision - self._chance.below(6))
+        return max(2, self.model.model.revision - self._rng.below(6))
 
     def _read(self, secret: Secret) -> None:
-        chance, (start, end) = self._chance, self._span()
-        request: Read = kv_pb2.GetRequest(key=chance.pick(KEYS))
-        if chance.happens(0.5):
+        rng, (start, end) = self._rng, self._span()
+        request: Read = kv_pb2.GetRequest(key=rng.pick(KEYS))
+        if rng.happens(0.5):
             request = kv_pb2.ListRequest(range={"start": start, "end": end})
-        if chance.happens(0.3):
+        if rng.happens(0.3):
             request.consistency = kv_pb2.CONSISTENCY_SERIALIZABLE
-        elif chance.happens(0.3):
+        elif rng.happens(0.3):
             request.revision = self._recent_revision()
         self._send(lambda node: self._frontend.read(node, secret, request))
 
     def _watch(self, secret: Secret) -> None:
-        chance = self._chance
-        specs = WatchSpec(Kind.KEY, chance.pick(KEYS)), WatchSpec(Kind.RANGE, *self._span())
-        spec, until = chance.pick(specs), self._world.now + chance.between(0.5, 2.0)
-        start = self._recent_revision() if chance.happens(0.5) else None
+        rng = self._rng
+        specs = WatchSpec(Kind.KEY, rng.pick(KEYS)), WatchSpec(Kind.RANGE, *self._span())
+        spec, until = rng.pick(specs), self._world.now + rng.between(0.5, 2.0)
+        start = self._recent_revision() if rng.happens(0.5) else None
         self._send(lambda node: self._frontend.watch(node, secret, spec, start, until))
 
 

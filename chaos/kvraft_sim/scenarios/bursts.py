@@ -47,8 +47,8 @@ class BurstClients(Clients):
         for number in range(RandomStream(self._seed, BURSTS).pick(WRITERS)):
             name = f"writer{number}"
             world.front.add_client(name)
-            chance = RandomStream(self._seed, name)
-            process = ClientProcess(name, world.scheduler, world.front, chance)
+            rng = RandomStream(self._seed, name)
+            process = ClientProcess(name, world.scheduler, world.front, rng)
             process.begin(self._write(process))
 
     async def _write(self, process: ClientProcess) -> None:

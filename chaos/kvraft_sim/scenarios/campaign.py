@@ -121,39 +121,39 @@ class Run:
         return [line for line in self.log if float(line.split(maxsplit=1)[0]) <= end][-lines:]
 
 
-def _draw_bounds(chance: RandomStream) -> Bounds:
+def _draw_bounds(rng: RandomStream) -> Bounds:
     """Choose random server limits.
 
     If the server retains few revisions, watches run into compaction. If it allows many uncommitted
     entries, a leader change truncates more of the log.
     """
     return Bounds(
-        replace(SMALL.apply, history_revisions=chance.pick((10, 60))),
-        replace(SMALL.replica, entries_in_flight=chance.pick((1, 1, 6))),
+        replace(SMALL.apply, history_revisions=rng.pick((10, 60))),
+        replace(SMALL.replica, entries_in_flight=rng.pick((1, 1, 6))),
     )
 
 
 def draw_settings(seed: int) -> Settings:
     """Return the cluster settings for a seed, including randomly chosen limits."""
-    chance = RandomStream(seed, "settings")
+    rng = RandomStream(seed, "settings")
     plain = Settings()
     flow = replace(
         plain.flow,
-        append_bytes=chance.pick((2_500, 8_000, plain.flow.append_bytes)),
-        window_appends=chance.pick((2, 8, plain.flow.window_appends)),
-        log_tail_bytes=chance.pick((0, 500, 5_000)),
-        snapshot_chunk_bytes=chance.pick((200, 2_000)),
-        apply_bytes=chance.pick((1_000, plain.flow.apply_bytes)),
+        append_bytes=rng.pick((2_500, 8_000, plain.flow.append_bytes)),
+        window_appends=rng.pick((2, 8, plain.flow.window_appends)),
+        log_tail_bytes=rng.pick((0, 500, 5_000)),
+        snapshot_chunk_bytes=rng.pick((200, 2_000)),
+        apply_bytes=rng.pick((1_000, plain.flow.apply_bytes)),
     )
     return Settings(
         flow=flow,
         delay=(0.0002, 0.003),
         tick_delay=0.002,
         tick_jitter=0.5,
-        snapshot_every=chance.pick((0, 20, 60)),
-        segment_bytes=chance.pick((2_000, 20_000)),
+        snapshot_every=rng.pick((0, 20, 60)),
+        segment_bytes=rng.pick((2_000, 20_000)),
         replica=True,
-        bounds=_draw_bounds(chance),
+        bounds=_draw_bounds(rng),
     )
 
 
@@ -184,9 +184,9 @@ class Campaign:
         self._scheduler = self._world.scheduler
         self._trace = 0
         self._world.network.streams.taps.append(self._tap)
-        chance = RandomStream(seed, "machines")
+        rng = RandomStream(seed, "machines")
         for node in self._world.nodes.values():
-            node.clock.offset = chance.between(0.0, 50.0)
+            node.clock.offset = rng.between(0.0, 50.0)
             node.speed.fsync = (0.0005, 0.010)
             node.speed.task = (0.002, 0.05)
             node.speed.stall = 1.5

@@ -57,13 +57,13 @@ def apply(world: World, checks: ServingChecks, command: c.Command) -> None:
 
     After an attempt with an unknown outcome, the store may refuse the command as a duplicate.
     """
-    told: list[Answer | RequestFailure] = []
+    outcomes: list[Answer | RequestFailure] = []
     failed: list[c.Outcome] = []
 
     def is_applied() -> bool:
-        if not told:
+        if not outcomes:
             return False
-        if isinstance(last := told.pop(), Answer):
+        if isinstance(last := outcomes.pop(), Answer):
             assert c.Outcome.UNKNOWN in failed or not isinstance(last.result, Refused), last
             return True
         failed.append(last.outcome)
@@ -71,7 +71,7 @@ def apply(world: World, checks: ServingChecks, command: c.Command) -> None:
         return False
 
     def submit() -> None:
-        checks.submit(world[world.leader() or world.names[0]], command, told.append)
+        checks.submit(world[world.leader() or world.names[0]], command, outcomes.append)
 
     submit()
     world.until(is_applied)
@@ -100,7 +100,7 @@ class Backup(NamedTuple):
         disk = node.disk
         with closing(disk.create(_BACKUP_FILE)) as file:
             file.write(self.file)
-        new_disk_id = node.chance.below(1 << 52) | 1
+        new_disk_id = node.rng.below(1 << 52) | 1
         directory = DataDirectory.open(disk, DATA, node.name, rejoin=False, new_disk_id=new_disk_id)
         restore(open_contents(disk, directory), _BACKUP_FILE)
         directory.close()

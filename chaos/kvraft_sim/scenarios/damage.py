@@ -63,13 +63,13 @@ def draw_damage(seed: int, names: list[str], horizon: float) -> list[PlannedFaul
     """Return the seed's normal fault plan, extended with faults that corrupt files on one or
     several nodes at a time.
     """
-    chance = RandomStream(seed, "damage")
+    rng = RandomStream(seed, "damage")
     plan = [each for each in draw_plan(seed, names, horizon) if each.kind not in BY_HAND]
-    time = chance.waiting_time(PAUSE)
+    time = rng.waiting_time(PAUSE)
     while time < horizon:
-        nodes = chance.sample(names, chance.pick((1, 1, 2, len(names))))
-        plan.append(PlannedFault(round(time, 3), chance.pick(KINDS), tuple(nodes), 0.0))
-        time += chance.waiting_time(PAUSE)
+        nodes = rng.sample(names, rng.pick((1, 1, 2, len(names))))
+        plan.append(PlannedFault(round(time, 3), rng.pick(KINDS), tuple(nodes), 0.0))
+        time += rng.waiting_time(PAUSE)
     return sorted(plan)
 
 
@@ -105,18 +105,18 @@ class DamageNemesis(Nemesis):
             node = self._world.nodes[name]
             if node.process is None or not node.process.is_member():
                 continue
-            disk, chance = node.disk, node.disk_chance
+            disk, rng = node.disk, node.disk_rng
             whole = disk.clone()
             whole.mend()
             spots = guarded_spots(whole, node.process.directory.identity.disk_id)
-            if not spots or chance.happens(0.2):
+            if not spots or rng.happens(0.2):
                 spots = [(path, disk.size(path)) for path in SMALL_FILES if disk.exists(path)]
-            path, size = chance.pick(spots)
-            offset = chance.below(MARK_BYTES if path.endswith("/committed") else size)
+            path, size = rng.pick(spots)
+            offset = rng.below(MARK_BYTES if path.endswith("/committed") else size)
             if fault.kind == "bad_sector":
                 disk.fail_reads(path, offset)
             else:
-                disk.flip_bit(path, offset, chance.below(8), cached=fault.kind == "rot")
+                disk.flip_bit(path, offset, rng.below(8), cached=fault.kind == "rot")
             self.flips += 1
             node.note(f"has {fault.kind} in {path}:{offset}")
 

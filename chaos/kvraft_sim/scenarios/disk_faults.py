@@ -73,20 +73,20 @@ def with_small_reserves(settings: Settings) -> Settings:
 
 def draw_disk_faults(seed: int, names: list[str], horizon: float) -> list[PlannedFault]:
     """Return some of the seed's usual faults, and disk faults on one, two or all nodes."""
-    chance = RandomStream(seed, "disks")
+    rng = RandomStream(seed, "disks")
 
     def some() -> tuple[str, ...]:
-        return tuple(chance.sample(names, chance.pick((1, 1, 2, len(names), len(names)))))
+        return tuple(rng.sample(names, rng.pick((1, 1, 2, len(names), len(names)))))
 
     usual = [each for each in draw_plan(seed, names, horizon) if each.kind != "disk_full"]
-    plan = [each for each in usual if chance.happens(USUAL_SHARE)]
-    plan.append(PlannedFault(0.0, "small_disk", some(), 0.0, chance.pick(CAPACITIES)))
-    time = chance.waiting_time(PAUSE)
+    plan = [each for each in usual if rng.happens(USUAL_SHARE)]
+    plan.append(PlannedFault(0.0, "small_disk", some(), 0.0, rng.pick(CAPACITIES)))
+    time = rng.waiting_time(PAUSE)
     while time < horizon:
-        kind, seconds = chance.pick(("other_files", "hung_disk")), chance.between(1.0, 6.0)
-        left = round(chance.spread(*LEFT_BYTES)) if kind == "other_files" else 0
+        kind, seconds = rng.pick(("other_files", "hung_disk")), rng.between(1.0, 6.0)
+        left = round(rng.spread(*LEFT_BYTES)) if kind == "other_files" else 0
         plan.append(PlannedFault(round(time, 3), kind, some(), round(seconds, 3), left))
-        time += chance.waiting_time(PAUSE)
+        time += rng.waiting_time(PAUSE)
     return sorted(plan)
 
 
@@ -96,7 +96,7 @@ class DiskNemesis(Nemesis):
     def __init__(self, world: World) -> None:
         super().__init__(world)
         self._sizes = dict.fromkeys(world.names, UNLIMITED_BYTES)
-        self._crowded: Counter[str] = Counter()
+        self._fillers: Counter[str] = Counter()
         world.shared.process_ended.append(self._process_ended)
 
     def heal_everything(self) -> None:
@@ -104,7 +104,7 @@ class DiskNemesis(Nemesis):
         for node in self._world.nodes.values():
             node.speed.is_frozen = False
         super().heal_everything()
-        self._crowded.clear()
+        self._fillers.clear()
 
     def _disk_size(self, name: str) -> int:
         return self._sizes[name]
@@ -123,14 +123,14 @@ class DiskNemesis(Nemesis):
 
     def _other_files(self, fault: PlannedFault) -> None:
         def end(node: SimulatedNode) -> None:
-            self._crowded[node.name] -= 1
-            if not (self._crowded[node.name] or self._is_over):
+            self._fillers[node.name] -= 1
+            if not (self._fillers[node.name] or self._is_over):
                 node.disk.capacity_bytes = self._sizes[node.name]
                 self._start(node)
 
         for name in fault.nodes:
             node = self._world[name]
-            self._crowded[name] += 1
+            self._fillers[name] += 1
             node.disk.fill(left=min(int(fault.amount), node.disk.free_bytes("/")))
             self._after(fault.seconds, partial(end, node))
 
@@ -148,7 +148,7 @@ class DiskNemesis(Nemesis):
         error, world[name].disk_error = world[name].disk_error, None
         if isinstance(error, DiskFull):
             world.shared.count("exits_on_a_full_disk")
-            if self._crowded[name] <= 0:
+            if self._fillers[name] <= 0:
                 world.invariants.report("fills-its-own-disk", f"{name}: {error}")
 
 

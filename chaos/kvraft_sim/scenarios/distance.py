@@ -24,9 +24,9 @@ class DistanceCampaign(Campaign):
         super().__init__(seed, size, plan, DISTANCE)
 
     def _settings(self, drawn: Settings) -> Settings:
-        chance = RandomStream(self._seed, DISTANCE)
-        shortest = chance.pick(SHORTEST_DELAYS)
-        return replace(drawn, delay=(shortest, shortest * chance.pick(SPREADS)), has_pauses=True)
+        rng = RandomStream(self._seed, DISTANCE)
+        shortest = rng.pick(SHORTEST_DELAYS)
+        return replace(drawn, delay=(shortest, shortest * rng.pick(SPREADS)), has_pauses=True)
 
     def _clients(self) -> Clients:
         return Clients(self._world, self._seed, self._horizon)

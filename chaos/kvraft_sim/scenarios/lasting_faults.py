@@ -47,7 +47,7 @@ def size_for(seed: int, size: int) -> int:
     return size if seed % FIVE_NODES_EVERY else max(size, 5)
 
 
-def strike_at_random(world: World, chance: RandomStream) -> None:
+def strike_at_random(world: World, rng: RandomStream) -> None:
     """Wait until the cluster has recovered, and let a random combination of faults last."""
     for node in world.nodes.values():
         node.speed.stall = 0.0  # a random stall would justify an election
@@ -58,12 +58,12 @@ def strike_at_random(world: World, chance: RandomStream) -> None:
             return
         world.run(POLL_S)
     followers = [name for name in world.names if name != leader]
-    conditions = {name: chance.pick(_OF_FOLLOWERS) for name in followers}
-    conditions[leader] = chance.pick(_OF_LEADERS)
+    conditions = {name: rng.pick(_OF_FOLLOWERS) for name in followers}
+    conditions[leader] = rng.pick(_OF_LEADERS)
     minority = len(followers) // 2
-    cut = chance.sample(followers, minority) if chance.happens(0.3 * minority) else []
-    down = chance.pick(world.names)
-    if chance.happens(0.2 if cut else 0.5) and not world[down].disk_lost:
+    cut = rng.sample(followers, minority) if rng.happens(0.3 * minority) else []
+    down = rng.pick(world.names)
+    if rng.happens(0.2 if cut else 0.5) and not world[down].disk_lost:
         conditions[down] = DOWN
     LastingFaults(world, conditions, cut).run()
 

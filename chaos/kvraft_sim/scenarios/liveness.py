@@ -17,7 +17,7 @@ from kvraft_sim.scenarios.campaign import QUIET, Campaign
 
 ALONE = 16.0
 """Duration of the phase in which only a majority of the nodes is healthy, in seconds."""
-LOOK = 0.25
+POLL_S = 0.25
 """Interval, in seconds, at which the run checks that clients make progress and injects the faults
 into the faulty minority again.
 """
@@ -51,7 +51,7 @@ class LivenessCampaign(Campaign):
         while world.now < begun + ALONE:
             for break_again in spoil:
                 break_again()
-            world.run(LOOK)
+            world.run(POLL_S)
             if clients.done > done:
                 served_at, done = max(served_at, world.now), clients.done
             elif world.now - served_at > SILENT_MS / 1_000:

@@ -49,8 +49,8 @@ generate different random IDs.
 class SimulatedDns:
     """A simulated DNS server that resolves a member name to any machine that runs that member."""
 
-    def __init__(self, chance: RandomStream) -> None:
-        self._chance = chance
+    def __init__(self, rng: RandomStream) -> None:
+        self._rng = rng
         self._machines: dict[str, list[Machine]] = {}
         self._copies: Sequence[Machine] = ()
         self.have_met = False
@@ -65,7 +65,7 @@ class SimulatedDns:
         for machine in (*machines, *copies):
             self._machines.setdefault(machine.node.name, []).append(machine)
 
-    def hears(self, machine: Machine, hello: Hello) -> None:
+    def on_hello(self, machine: Machine, hello: Hello) -> None:
         """Inspect a received handshake, to detect the first contact between a copied node and an
         original node.
         """
@@ -78,7 +78,7 @@ class SimulatedDns:
         """Return a random machine that runs the member, or None if the name is not registered."""
         found = self._machines.get(member, [])
         running = [machine for machine in found if machine.node.process is not None]
-        return self._chance.pick(running or found) if found else None
+        return self._rng.pick(running or found) if found else None
 
 
 class Machine:
@@ -193,7 +193,7 @@ class Machine:
         peers = (peer for peer in self.node.peers if peer != self.node.name)
         return next((peer for peer in peers if self.addresses.get(peer) == machine), None)
 
-    def _heard_as(self, machine: str) -> str | None:
+    def _accepted_as(self, machine: str) -> str | None:
         """Return the member name under which this node accepted a machine's connection."""
         return next((name for name, (at, _) in self._inbound.items() if at == machine), None)
 
@@ -205,7 +205,7 @@ class Machine:
         return self._consensus.hello()
 
     def check_hello(self, hello: Hello) -> Problem | None:
-        self._names.hears(self, hello)
+        self._names.on_hello(self, hello)
         return self._consensus.check_hello(hello)
 
     def on_outbound_up(self, peer: str, ack: Hello, address: str) -> None:
@@ -234,18 +234,18 @@ class Machine:
         self._consensus.on_inbound_up(hello.name, hello)
 
     def on_inbound_down(self, peer: str) -> None:
-        member = self._heard_as(peer)
+        member = self._accepted_as(peer)
         if member is not None:
             del self._inbound[member]
             self._consensus.on_inbound_down(member)
 
     def on_message(self, peer: str, message: bytes, *, more: bool = False) -> None:
-        member = self._heard_as(peer)
+        member = self._accepted_as(peer)
         if member is not None:
             self._consensus.on_message(member, message, more=more)
 
     def on_piece(self, peer: str) -> None:
-        member = self._heard_as(peer)
+        member = self._accepted_as(peer)
         if member is not None:
             self._consensus.on_piece(member)
 
@@ -316,7 +316,7 @@ class Operators:
         self._seed = seed
         self._kinds = [kind for kind in kinds if kind != OLD_COPIES]
         self._ends_with_old_copies = OLD_COPIES in kinds
-        self._chance = RandomStream(seed, "operator")
+        self._rng = RandomStream(seed, "operator")
         settings = draw_lean_settings(seed)
         self._world = world = World(size, seed, settings, spares=SPARES)
         self._names = SimulatedDns(RandomStream(seed, "names"))
@@ -405,20 +405,20 @@ class Operators:
             if node is self._world.nodes.get(node.name) and self._is_exposed(node):
                 self._lose(node)
             self._crashes += 1
-            node.crash(power=self._chance.happens(power))
+            node.crash(power=self._rng.happens(power))
 
     def _start_all(self, nodes: Sequence[SimulatedNode], within: float) -> None:
         """Start nodes in random order."""
         for node in nodes:
-            pause = self._chance.between(0.0, within)
+            pause = self._rng.between(0.0, within)
             self._world.scheduler.after(pause, partial(self._start, node))
 
     def _first_start(self) -> None:
         """Start the cluster. Some runs kill all nodes during bootstrap, up to three times."""
-        world, chance = self._world, self._chance
-        for _ in range(chance.pick((0, 0, 1, 3))):
+        world, rng = self._world, self._rng
+        for _ in range(rng.pick((0, 0, 1, 3))):
             self._start_all(self._nodes, 0.3)
-            world.run(chance.between(0.0, 1.0))
+            world.run(rng.between(0.0, 1.0))
             for node in self._nodes:
                 self._stop(node)
             # Some nodes were scheduled to start later. Wait until they have started, and stop them
@@ -426,7 +426,7 @@ class Operators:
             world.run(0.5)
             for node in self._nodes:
                 self._stop(node)
-        self._start_all(self._nodes, chance.pick((0.1, 4.0)))
+        self._start_all(self._nodes, rng.pick((0.1, 4.0)))
         if not self._settles():
             return
         self._cluster_id = self._nodes[0].ledger.state.cluster_id
@@ -458,10 +458,10 @@ class Operators:
         This is the remedy that the server's warning recommends to operators.
         """
         for node in self._nodes:
-            told = node.refused_by(self._world.leader())
-            replaced = told in (Code.DISK_MISMATCH, Code.HISTORY_MISMATCH)
+            refusal = node.refused_by(self._world.leader())
+            replaced = refusal in (Code.DISK_MISMATCH, Code.HISTORY_MISMATCH)
             if node.name in self._astray:
-                replaced |= told is Code.LOST_ENTRIES
+                replaced |= refusal is Code.LOST_ENTRIES
                 replaced |= self._is_apart(node)
                 replaced |= node.is_diverged
             elif replaced and self._copied:
@@ -479,8 +479,8 @@ class Operators:
         This happens if the node has previously followed the leader of a copied cluster.
         """
         leader = self._world.leader()
-        told = None if leader is None else self._world.nodes[leader].refused_by(node.name)
-        return told is Code.HISTORY_MISMATCH
+        refusal = None if leader is None else self._world.nodes[leader].refused_by(node.name)
+        return refusal is Code.HISTORY_MISMATCH
 
     def _runs_without(self, node: SimulatedNode) -> bool:
         leader = self._world.leader()
@@ -488,13 +488,13 @@ class Operators:
 
     def _write(self) -> None:
         """Write to the leader periodically, and check that reads see every acknowledged write."""
-        world, chance = self._world, self._chance
+        world, rng = self._world, self._rng
         for node in world.running():
             if node.leads and not node.paused and node.name not in self._astray:
                 self._written += 1
                 world.write(node.name, key=f"k{self._written % 7}")
                 self._read(node)
-        world.scheduler.after(chance.between(0.03, 0.2), self._write)
+        world.scheduler.after(rng.between(0.03, 0.2), self._write)
 
     def _read(self, node: SimulatedNode) -> None:
         acknowledged = self._world.acknowledged[-10:]
@@ -508,19 +508,19 @@ class Operators:
 
     def _episode(self, number: int) -> None:
         """Make one operator mistake, run the cluster for a few seconds, and correct the mistake."""
-        world, chance = self._world, self._chance
+        world, rng = self._world, self._rng
         acts: dict[str, Callable[[], Callable[[], None]]] = {
             "disks": self._change_disks,
             "names": self._change_names,
             "copies": self._run_copies,
             "neighbours": self._run_neighbours,
         }
-        kind = chance.pick(self._kinds)
+        kind = rng.pick(self._kinds)
         world.log.append(f"{world.now:9.4f} episode {number}: {kind}")
         put_right = acts[kind]()
         self._disturb()
-        world.run(chance.between(0.5, 8.0))
-        self._look_for_another_cluster()
+        world.run(rng.between(0.5, 8.0))
+        self._search_for_another_cluster()
         world.log.append(f"{world.now:9.4f} put right")
         world.heal()
         put_right()
@@ -542,16 +542,16 @@ class Operators:
         """Randomly add a partition or a node restart while the operator's mistake is still
         uncorrected.
         """
-        world, chance = self._world, self._chance
-        if chance.happens(0.3):
-            pair = chance.sample(world.names, 2)
+        world, rng = self._world, self._rng
+        if rng.happens(0.3):
+            pair = rng.sample(world.names, 2)
             world.cut(*pair)
             if self._copied and world.now - self._names.met_at < RENEWAL_S:
                 self._watch_places([world.nodes[name] for name in pair])
-        if chance.happens(0.3):
-            node = chance.pick(self._nodes)
-            world.scheduler.after(chance.between(0.0, 2.0), partial(self._stop, node))
-            world.scheduler.after(chance.between(2.0, 4.0), partial(self._start, node))
+        if rng.happens(0.3):
+            node = rng.pick(self._nodes)
+            world.scheduler.after(rng.between(0.0, 2.0), partial(self._stop, node))
+            world.scheduler.after(rng.between(2.0, 4.0), partial(self._start, node))
 
     def _watch_places(self, cut: Sequence[SimulatedNode]) -> None:
         """Stop checking a member's invariants if the cluster accepts a copy in its place.
@@ -569,7 +569,7 @@ class Operators:
                 self._lose(node)
         self._world.scheduler.after(0.005, partial(self._watch_places, cut))
 
-    def _look_for_another_cluster(self) -> None:
+    def _search_for_another_cluster(self) -> None:
         for node in self._world.running():
             found = node.ledger.state.cluster_id
             if found not in (0, self._cluster_id):
@@ -577,11 +577,11 @@ class Operators:
 
     def _change_disks(self) -> Callable[[], None]:
         """Start some nodes with an empty disk, another node's disk, or a restored backup."""
-        world, chance = self._world, self._chance
-        count = chance.integer(1, len(world.names))
-        chosen = [world.nodes[name] for name in chance.sample(world.names, count)]
-        backup = _backup_of(self._nodes[0], origin=chance.below(1 << 40) | 1)
-        for node in self._nodes if chance.happens(0.5) else chosen:
+        world, rng = self._world, self._rng
+        count = rng.integer(1, len(world.names))
+        chosen = [world.nodes[name] for name in rng.sample(world.names, count)]
+        backup = _backup_of(self._nodes[0], origin=rng.below(1 << 40) | 1)
+        for node in self._nodes if rng.happens(0.5) else chosen:
             self._stop(node)
         for node in chosen:
             self._stop(node)
@@ -591,15 +591,15 @@ class Operators:
         everyone = count == len(world.names)
         for number, node in enumerate(chosen):
             other = chosen[number - 1]
-            what = chance.pick(("empty", "rejoin", "swapped", "copied", "restored"))
+            what = rng.pick(("empty", "rejoin", "swapped", "copied", "restored"))
             if everyone:
-                what = "rejoin" if number == 0 else chance.pick(("empty", "rejoin"))
+                what = "rejoin" if number == 0 else rng.pick(("empty", "rejoin"))
             world.log.append(f"{world.now:9.4f} {node.name} gets a disk: {what}")
             disk = SimulatedDisk()
             if what == "swapped" and other is not node:
                 disk = own[other.name].clone()
             elif what == "copied":
-                source = chance.pick([one for one in self._nodes if one is not node])
+                source = rng.pick([one for one in self._nodes if one is not node])
                 disk = own.get(source.name, source.disk).clone()
             elif what == "restored":
                 disk = backup(node.name)
@@ -607,7 +607,7 @@ class Operators:
             node.rejoin = what == "rejoin"
             node.wiped = True
             self._wipes += 1
-        self._start_all(self._nodes, chance.pick((0.1, 2.0)))
+        self._start_all(self._nodes, rng.pick((0.1, 2.0)))
         return partial(self._put_back, own)
 
     def _put_back(self, own: dict[str, SimulatedDisk]) -> None:
@@ -619,17 +619,17 @@ class Operators:
             self._stop(node)
             node.insert(disk)
             # Sometimes keep the `--rejoin` flag, to simulate an operator who forgets to remove it.
-            node.rejoin = self._chance.happens(0.2)
+            node.rejoin = self._rng.happens(0.2)
             node.wiped = False
 
     def _change_names(self) -> Callable[[], None]:
         """Start some nodes, possibly including new ones, with a different `--peers` list."""
-        world, chance = self._world, self._chance
+        world, rng = self._world, self._rng
         names = world.names
         others = [name for name in "DEFGH" if name not in names][:2]
         renamed = [*names[:-1], others[0]]
-        wanted = chance.pick(([*names, *others], renamed, names[:3] if len(names) > 3 else renamed))
-        changed = chance.sample(wanted, chance.integer(1, len(wanted)))
+        wanted = rng.pick(([*names, *others], renamed, names[:3] if len(names) > 3 else renamed))
+        changed = rng.sample(wanted, rng.integer(1, len(wanted)))
         addresses = {name: name for name in names} | dict(zip(others, SPARES, strict=False))
         world.log.append(f"{world.now:9.4f} {changed} start with --peers {wanted}")
         for name in changed:
@@ -637,7 +637,7 @@ class Operators:
                 node, machine = world.nodes[name], self._machines[name]
                 self._stop(node)
             else:
-                machine = self._spare(addresses[name], name, rejoin=chance.happens(0.5))
+                machine = self._spare(addresses[name], name, rejoin=rng.happens(0.5))
             machine.addresses, machine.node.peers = addresses, wanted
         self._start_all([self._node_called(name) for name in changed], 1.0)
         return partial(self._restore_names, changed)
@@ -666,15 +666,15 @@ class Operators:
 
     def _run_copies(self) -> Callable[[], None]:
         """Copy some data directories, and run nodes on the copies alongside the originals."""
-        world, chance = self._world, self._chance
-        copied = chance.sample(world.names, chance.integer(1, min(len(SPARES), len(world.names))))
-        if chance.happens(0.3):
+        world, rng = self._world, self._rng
+        copied = rng.sample(world.names, rng.integer(1, min(len(SPARES), len(world.names))))
+        if rng.happens(0.3):
             for name in copied:
                 self._stop(world.nodes[name])
         own = {name: SPARES[number] for number, name in enumerate(copied)}
         # In the `--peers` list of the copied nodes, each name randomly points to either the copy or
         # the original node.
-        kept = [name for name in copied if chance.happens(0.7)]
+        kept = [name for name in copied if rng.happens(0.7)]
         addresses = {name: own[name] if name in kept else name for name in world.names}
         world.log.append(f"{world.now:9.4f} copies {own}, with --peers {addresses}")
         shared = replace(world.shared, invariants=Invariants(lambda: world.now), nodes={})
@@ -686,7 +686,7 @@ class Operators:
             copy.addresses = addresses | {name: machine}
             copy.node.insert(world.nodes[name].disk.clone())
             # Sometimes let time pass, so that the copies are taken at different points in the log.
-            world.run(chance.pick((0.0, 0.3)))
+            world.run(rng.pick((0.0, 0.3)))
         self._start_all([copy.node for copy in self._spares.values()], 1.0)
         self._write_there(shared.nodes)
         return lambda: None
@@ -695,57 +695,57 @@ class Operators:
         """Run a copy of the cluster on the same network as the original. Each member name then
         resolves randomly to either the original node or its copy.
         """
-        world, chance = self._world, self._chance
-        away = chance.pick(world.names) if chance.happens(0.25) else ""
+        world, rng = self._world, self._rng
+        away = rng.pick(world.names) if rng.happens(0.25) else ""
         if away:
             self._lose(world.nodes[away])
             self._stop(world.nodes[away])
             world.run(1.5)
         nodes: dict[str, SimulatedNode] = {}
-        for name, machine in zip(chance.sample(world.names, len(SPARES)), SPARES, strict=True):
+        for name, machine in zip(rng.sample(world.names, len(SPARES)), SPARES, strict=True):
             copy = self._spare(machine, name)
             copy.node.shared.nodes = nodes
             nodes[name] = copy.node
             copy.node.insert(world.nodes[name].disk.clone())
-            world.run(chance.pick((0.0, 0.3)))
+            world.run(rng.pick((0.0, 0.3)))
         self._copied = dict(world.running()[0].ledger.state.disks)
         own = {copy.node.name: machine for machine, copy in self._spares.items()}
         for copy in self._spares.values():
             copy.addresses = {name: own.get(name, name) for name in world.names}
         world.log.append(f"{world.now:9.4f} copies {own}; {away or 'nobody'} is away")
         self._write_there(nodes)
-        if chance.happens(0.3):  # Sometimes the copied cluster runs in isolation first.
+        if rng.happens(0.3):  # Sometimes the copied cluster runs in isolation first.
             self._start_all(list(nodes.values()), 0.1)
             world.run(3.0)
             for node in nodes.values():
                 self._stop(node)
         self._names.share([*self._machines.values()], [*self._spares.values()])
-        self._start_all(list(nodes.values()), chance.pick((0.01, 1.0)))
+        self._start_all(list(nodes.values()), rng.pick((0.01, 1.0)))
         limit = world.now + 10.0
         while not self._names.have_met and world.now < limit:
             world.run(0.005)
             # The copied nodes may be connected only to each other. Occasionally reset their
             # connections, so that they get a chance to reach an original node.
-            if chance.happens(0.01):
+            if rng.happens(0.01):
                 for one, other in permutations(own.values(), 2):
                     world.network.reset(one, other)
-        pause = chance.pick((0.5, 3.0) if away else (0.0, 0.01, 0.03, 0.1, 0.5, 3.0))
+        pause = rng.pick((0.5, 3.0) if away else (0.0, 0.01, 0.03, 0.1, 0.5, 3.0))
         world.run(pause)
-        self._restart_beside(nodes, chance.pick(("no", "in turn", "all" if pause > 0.1 else "no")))
+        self._restart_beside(nodes, rng.pick(("no", "in turn", "all" if pause > 0.1 else "no")))
         return self._end_sharing
 
     def _restart_beside(self, copies: Mapping[str, SimulatedNode], how: str) -> None:
         """Restart the original nodes while a copy of the cluster is running. `how` selects no
         restart, a rolling restart, or a simultaneous restart of all originals and copies.
         """
-        world, chance = self._world, self._chance
+        world, rng = self._world, self._rng
         world.log.append(f"{world.now:9.4f} restarts: {how}")
         if how == "in turn":
-            for node in chance.sample(self._nodes, len(self._nodes)):
+            for node in rng.sample(self._nodes, len(self._nodes)):
                 self._stop(node)
-                world.run(chance.between(0.0, 0.5))
+                world.run(rng.between(0.0, 0.5))
                 self._start(node)
-                world.run(chance.between(0.5, 3.0))
+                world.run(rng.between(0.5, 3.0))
         elif how == "all":
             everyone = [*self._nodes, *copies.values()]
             for node in everyone:
@@ -837,10 +837,10 @@ class Operators:
         The nodes cannot detect the rollback until they contact an up-to-date node. From then on,
         the test checks that no node serves outdated data, and that no node discards the newer data.
         """
-        world, chance = self._world, self._chance
-        names = chance.sample(world.names, chance.integer(1, len(world.names) - 1))
+        world, rng = self._world, self._rng
+        names = rng.sample(world.names, rng.integer(1, len(world.names) - 1))
         old = {name: world.nodes[name].disk.clone() for name in names}
-        world.run(chance.between(0.2, 3.0))
+        world.run(rng.between(0.2, 3.0))
         world.log.append(f"{world.now:9.4f} {names} go back in time")
         intact = [node for node in self._nodes if node.name not in names]
         settled = {node.name: list(node.applied) for node in intact}
@@ -852,7 +852,7 @@ class Operators:
         for name, disk in old.items():
             world.nodes[name].insert(disk)
         self._start_all([world.nodes[name] for name in names], 0.2)
-        world.run(chance.pick((0.0, 3.0)))
+        world.run(rng.pick((0.0, 3.0)))
         self._start_all(intact, 0.2)
         world.run(12.0)
         for kind in set(world.invariants.violations) - known - {"assertion"}:

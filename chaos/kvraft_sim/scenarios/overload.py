@@ -68,7 +68,7 @@ class Overload:
 
     def __init__(self, world: World, crowd: Crowd) -> None:
         self._world, self._crowd, self._report = world, crowd, world.invariants.report
-        self._chance = RandomStream(world.shared.seed, "overload")
+        self._rng = RandomStream(world.shared.seed, "overload")
         self._network = Grpc(world.scheduler, world.front, world.nodes, etcd=EtcdServices)
         self._network.separates_clients = True
         self._clients = [self._connect(name) for name in ("writer", "holder", "eager", "watcher")]
@@ -101,7 +101,7 @@ class Overload:
 
     def _connect(self, name: str) -> EtcdClient:
         self._world.front.add_client(name)
-        return EtcdClient(name, self._network, self._chance)
+        return EtcdClient(name, self._network, self._rng)
 
     def _prepare(self) -> None:
         world, client, crowd = self._world, self._holder, self._crowd
@@ -116,7 +116,7 @@ class Overload:
         calls = [client.begin(client.call("Lease/LeaseGrant", Route("A"), it)) for it in grants]
         world.until(lambda: all(each.done() for each in calls))
         for node in world.nodes.values():
-            slowness = self._chance.between(0.8, 1.2)
+            slowness = self._rng.between(0.8, 1.2)
             costs = COSTS if node.leads else FOLLOWER_COSTS
             node.processor.costs = Costs(*(slowness * each for each in costs))
 
@@ -182,8 +182,8 @@ class Overload:
     # -- The clients
 
     async def _write(self, key: bytes) -> None:
-        route = Route(self._chance.pick(self._world.names), self._crowd.write_timeout_s)
-        await asyncio.sleep(self._chance.between(0.0, RETRY_S))
+        route = Route(self._rng.pick(self._world.names), self._crowd.write_timeout_s)
+        await asyncio.sleep(self._rng.between(0.0, RETRY_S))
         while not self._is_over:
             put = PutRequest(key=key, value=next(self._values))
             response = await self._writer.call("KV/Put", route, put)
@@ -213,7 +213,7 @@ class Overload:
             client.loop.call_later(RENEWAL_S, renew_regularly, lease_id)
 
         for lease_id in lease_ids:
-            client.loop.call_later(self._chance.between(0.0, RENEWAL_S), renew_regularly, lease_id)
+            client.loop.call_later(self._rng.between(0.0, RENEWAL_S), renew_regularly, lease_id)
         while isinstance(response := await received(stream), LeaseKeepAliveResponse):
             sent.popleft()
             if is_eager and len(sent) < len(lease_ids) and not self._is_over:

@@ -65,10 +65,10 @@ class SlowCampaign(Campaign):
 
     def __init__(self, seed: int, size: int, plan: list[PlannedFault] | None = None) -> None:
         super().__init__(seed, size_for(seed, size), plan, SLOW, horizon=FAULTS_S)
-        chance = RandomStream(seed, "slowness")
-        self._fsync_s = chance.pick(FSYNCS_S) if chance.happens(0.7) else 0.0
+        rng = RandomStream(seed, "slowness")
+        self._fsync_s = rng.pick(FSYNCS_S) if rng.happens(0.7) else 0.0
         """The latency of a slow disk, or 0 if `apply` is slow instead."""
-        self._victims = chance.pick(("leader", "follower", "all", "all"))
+        self._victims = rng.pick(("leader", "follower", "all", "all"))
         self._acknowledged = 0
         self._busy_until = [0.0] * BULK_WRITERS
 

@@ -18,7 +18,7 @@ from kvraft_sim.cluster.target import SimulatedCluster
 from kvraft_sim.cluster.world import World
 from kvraft_sim.scenarios.campaign import Campaign, Run
 
-LOOK = 0.05
+POLL_S = 0.05
 """Interval between polls of the nodes' availability, in seconds."""
 
 
@@ -105,4 +105,4 @@ class PlannedCampaign(Campaign):
             if answers != before:
                 present[name] = answers
                 self.marks.add("back" if answers else "lost", name)
-        self._world.scheduler.after(LOOK, lambda: self._watch(cluster, present))
+        self._world.scheduler.after(POLL_S, lambda: self._watch(cluster, present))

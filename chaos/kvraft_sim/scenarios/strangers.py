@@ -79,7 +79,7 @@ class Strangers(Clients):
     def __init__(self, cluster: Cluster, checks: ServingChecks, seed: int) -> None:
         super().__init__(cluster.world, seed, HORIZON, ())
         self._cluster, self._checks = cluster, checks
-        self._chance = RandomStream(seed, "strangers")
+        self._rng = RandomStream(seed, "strangers")
         self._machines = list(cluster.world.nodes.values())
         self._seen: dict[str, tuple[object, int]] = {}
         """The process and the applied index of each node at the last poll."""
@@ -91,13 +91,13 @@ class Strangers(Clients):
         """In most runs, switch access control on before the faults begin, because faults could
         delay the switch for a long time.
         """
-        if self._chance.happens(CLOSED_EARLY) and self.model.model.access.mode != Mode.ON:
+        if self._rng.happens(CLOSED_EARLY) and self.model.model.access.mode != Mode.ON:
             closed_cluster.apply(self._world, self._checks, closed_cluster.CLOSE)
 
     def start(self) -> None:
         """Switch access control on at a random time, unless it is on already."""
         super().start()
-        self._world.scheduler.after(self._chance.spread(0.02, HORIZON / 3), self._close)
+        self._world.scheduler.after(self._rng.spread(0.02, HORIZON / 3), self._close)
 
     def judge(self) -> None:
         """Run the common final checks. Also check that all members have confirmed that access
@@ -151,15 +151,15 @@ class Strangers(Clients):
             return BURST
         if now < self._due.get(node.name, 0.0):
             return 0
-        self._due[node.name] = now + self._chance.waiting_time(PAUSE_S)
+        self._due[node.name] = now + self._rng.waiting_time(PAUSE_S)
         return 1
 
     def _read(self, node: SimulatedNode) -> None:
-        chance = self._chance
-        read, by = chance.pick(READS), chance.pick(INVALID)
-        if chance.happens(0.3):
-            read, by = chance.pick((read, read, GET, ETCD_RANGE)), ADMIN
-        elif chance.happens(0.005):
+        rng = self._rng
+        read, by = rng.pick(READS), rng.pick(INVALID)
+        if rng.happens(0.3):
+            read, by = rng.pick((read, read, GET, ETCD_RANGE)), ADMIN
+        elif rng.happens(0.005):
             read, by = BACKUP, RECOVERY
         self.tally.done += 1
         self._checks.ask(node, read, by)
@@ -172,7 +172,7 @@ class CatchUpNemesis(MemberNemesis):
 
     def schedule(self, plan: Sequence[PlannedFault]) -> None:
         super().schedule(plan)
-        self._after(self._chance.waiting_time(REPLACE_S / 3), self._replace_disk)
+        self._after(self._rng.waiting_time(REPLACE_S / 3), self._replace_disk)
 
     def _steps(self) -> dict[Callable[[], None], int]:
         return super()._steps() | {self._restart_alone: 2}
@@ -183,10 +183,10 @@ class CatchUpNemesis(MemberNemesis):
         if not self._may_lose_a_disk():
             self._after(RETRY_S, self._replace_disk)
             return
-        node = self._world[self._chance.pick(self._cluster.members)]
+        node = self._world[self._rng.pick(self._cluster.members)]
         self._wipe_and_rejoin(PlannedFault(0.0, "wipe_and_rejoin", (node.name,), 0.01))
         self._interrupt(node)
-        self._after(self._chance.waiting_time(REPLACE_S), self._replace_disk)
+        self._after(self._rng.waiting_time(REPLACE_S), self._replace_disk)
 
     def _join(self, name: str) -> None:
         super()._join(name)
@@ -194,7 +194,7 @@ class CatchUpNemesis(MemberNemesis):
 
     def _interrupt(self, node: SimulatedNode) -> None:
         """Sometimes cut a node off, or restart it alone, once it has applied its first entries."""
-        give_up_at, goal = self._world.now + 2.0, self._chance.integer(1, 30)
+        give_up_at, goal = self._world.now + 2.0, self._rng.integer(1, 30)
 
         def poll() -> None:
             if self._is_over or self._world.now > give_up_at:
@@ -203,19 +203,19 @@ class CatchUpNemesis(MemberNemesis):
                 self._after(POLL_S / 4, poll)
                 return
             self._world.shared.count("catch_ups_interrupted")
-            self._split([node.name], self._chance.between(0.3, 2.0))
-            if self._chance.happens(0.5):
-                self._after(self._chance.between(0.0, 0.5), partial(self._restart_alone, node))
+            self._split([node.name], self._rng.between(0.3, 2.0))
+            if self._rng.happens(0.5):
+                self._after(self._rng.between(0.0, 0.5), partial(self._restart_alone, node))
 
-        if self._chance.happens(0.6):
+        if self._rng.happens(0.6):
             poll()
 
     def _restart_alone(self, node: SimulatedNode | None = None) -> None:
-        node = node or self._world[self._chance.pick(self._cluster.members)]
+        node = node or self._world[self._rng.pick(self._cluster.members)]
         if not self._is_over and node.process is not None:
             self._world.shared.trace(f"{node.name} restarts alone")
-            self._split([node.name], self._chance.between(0.2, 1.5))
-            self._crash(node, power=self._chance.happens(0.5))
+            self._split([node.name], self._rng.between(0.2, 1.5))
+            self._crash(node, power=self._rng.happens(0.5))
             self._after(0.01, partial(self._start, node))
 
 

@@ -60,11 +60,11 @@ def a_former_machine_boots_empty_before_the_member(world: World) -> Findings:
     _start_empty(old)
     world.restart("A", "B")
     world.run(2 * SETTLE_S)
-    is_told = old.refused_by("B") is Code.FORMER_ADDRESS
+    is_informed = old.refused_by("B") is Code.FORMER_ADDRESS
     world.crash("A")
     world.restart("C")
     return findings(
-        not_told=not is_told,
+        not_told=not is_informed,
         does_not_serve=not serves(world),
         place_taken=_disk(world, "B", "C") != disk_id,
     )
@@ -219,9 +219,9 @@ def a_dead_join_address_falls_back_on_peers(world: World) -> Findings:
     node.addresses = Addresses(node.addresses.own, {"B": world["B"].addresses.own}, join="gone:1")
     _start_empty(node)
     world.run(_SEARCH_S)
-    is_told = Code.NOT_ADDED in {it.code for it in node.problems()}
+    is_informed = Code.NOT_ADDED in {it.code for it in node.problems()}
     cluster.add("A", "D")
-    return _joins(world, "D") | findings(not_told=not is_told)
+    return _joins(world, "D") | findings(not_told=not is_informed)
 
 
 @schedule(size=4, settings=REAL)

@@ -103,10 +103,10 @@ def every_node_needed() -> Patch:
 
 
 @mutant(an_own_snapshot_waits_for_that_of_the_leader, "begun-again")
-def own_snapshot_begun_again_at_once() -> Patch:
+def own_snapshot_restarted_at_once() -> Patch:
     """Bug: a node keeps restarting its own snapshot while it installs the leader's snapshot."""
 
-    def at_once(_: SnapshotReceiver, told: Callable[[], None]) -> None:
-        told()
+    def at_once(_: SnapshotReceiver, proceed: Callable[[], None]) -> None:
+        proceed()
 
     return replaced(SnapshotReceiver, "when_done", at_once)

@@ -9,7 +9,7 @@ from kvraft_sim.schedules.scripting import Findings, findings, logged, process, 
 
 
 @schedule(seeds=tuple(range(8)))
-def all_are_killed_while_a_store_begins(world: World) -> Findings:
+def all_nodes_are_killed_during_the_bootstrap(world: World) -> Findings:
     """All nodes are killed just after `kvraft bootstrap`, and must finish it after a restart."""
     for node in world.nodes.values():
         node.rejoin = True
@@ -51,14 +51,14 @@ def two_volumes_are_not_mounted(world: World) -> Findings:
     world.restart("A", "B")
     world.run(6.0)
     began = world.leader()
-    told = [it for it in logged(world, "A", Code.CLUSTER_EXISTS) if it.fields["peer"] == "C"]
+    reported = [it for it in logged(world, "A", Code.CLUSTER_EXISTS) if it.fields["peer"] == "C"]
     for name, disk in mounted.items():
         world.crash(name)
         world[name].insert(disk)
         world[name].wiped = False
     world.restart("A", "B")
     world.until(lambda: began or world.converged(), 20)
-    return findings(begins_beside_the_data=began, says_nothing=not told, lost=world.lost())
+    return findings(begins_beside_the_data=began, says_nothing=not reported, lost=world.lost())
 
 
 @schedule(size=5, guards={"compare_names": "two-majorities"})

@@ -52,7 +52,7 @@ class SameMoment(Operators):
             while not _serve((own, others), acknowledged) and world.now < until:
                 world.run(0.5)
             return findings(
-                mixed=_boots(own) & _heard_by(others) or _boots(others) & _heard_by(own),
+                mixed=_boots(own) & _peers_of(others) or _boots(others) & _peers_of(own),
                 does_not_serve=not _serve((own, others), acknowledged),
                 violation=world.invariants.violations,
                 one_cluster=not copied and len(_clusters(own) | _clusters(others)) != 2,
@@ -77,7 +77,7 @@ def _boots(nodes: Mapping[str, SimulatedNode]) -> set[int]:
     return {node.engine().hello().boot_id for node in nodes.values() if node.process}
 
 
-def _heard_by(nodes: Mapping[str, SimulatedNode]) -> set[int]:
+def _peers_of(nodes: Mapping[str, SimulatedNode]) -> set[int]:
     """Return the IDs of the processes that the given nodes have accepted as peers."""
     running = [node for node in nodes.values() if node.process]
     return {hello.boot_id for each in running for hello in each.engine().known_peers().values()}

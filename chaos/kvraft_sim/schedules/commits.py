@@ -26,7 +26,7 @@ ALONE = replace(PLAIN, delay=(0.02, 0.02), flow=replace(PLAIN.flow, append_bytes
 
 
 @schedule(settings=ALONE)
-def an_entry_of_an_old_term_is_committed_by_none(world: World) -> Findings:
+def an_entry_of_an_old_term_is_not_committed_by_count(world: World) -> Findings:
     """An entry from an old term must not be committed just because a majority stores it.
 
     Leader A replicates such an entry to a majority, without replicating any entry of its current
@@ -122,7 +122,7 @@ def an_answer_to_a_former_process_serves_no_read(world: World) -> Findings:
 
 
 @schedule()
-def many_reads_cut_nobody_off_who_is_far(world: World) -> Findings:
+def a_distant_follower_stays_connected_during_many_reads(world: World) -> Findings:
     """Reads trigger hundreds of heartbeat rounds. A distant follower that responds late to all of
     them must still count as connected.
     """
@@ -140,7 +140,7 @@ def many_reads_cut_nobody_off_who_is_far(world: World) -> Findings:
 
 
 @schedule()
-def a_follower_reads_only_what_it_has_applied(world: World) -> Findings:
+def a_follower_read_waits_for_its_read_index(world: World) -> Findings:
     """A read index response overtakes the entries that the follower must apply first."""
     world.boot("A")
     world.write("A", "old")
@@ -165,7 +165,7 @@ no public accessor for them.
 """
 
 
-@mutant(an_entry_of_an_old_term_is_committed_by_none, "truncates-committed")
+@mutant(an_entry_of_an_old_term_is_not_committed_by_count, "truncates-committed")
 def commit_of_an_old_term_by_count() -> Patch:
     """Bug: a leader commits entries of old terms by counting replicas (Raft, figure 8)."""
     tick = SyncObjNode.tick
@@ -195,7 +195,7 @@ def readindex_id_reused() -> Patch:
     return replaced(Reads, "_ask_leader", without_new_number)
 
 
-@mutant(a_follower_reads_only_what_it_has_applied, "stale-read")
+@mutant(a_follower_read_waits_for_its_read_index, "stale-read")
 def follower_reads_before_it_has_applied() -> Patch:
     """Bug: a follower serves a read before it has applied the leader's read index."""
     on_answer = Reads.on_answer

@@ -55,7 +55,7 @@ def two_compare_and_sets_have_one_winner(world: World) -> Findings:
     world.boot("A")
     wishes = [CompareAndSet(b"seat", str(i).encode(), Expect(absent=True)) for i in (1, 2)]
     asked = [Submission(world, name, wish) for name, wish in zip("BC", wishes, strict=True)]
-    world.until(lambda: all(each.told for each in asked))
+    world.until(lambda: all(each.outcomes for each in asked))
     results = [each.result for each in asked]
     won = [each for each in results if isinstance(each, CasResult) and each.succeeded]
     return findings(both_won=len(won) == 2, nobody_won=not won)
@@ -80,12 +80,12 @@ def _balances(world: World, name: str) -> list[int]:
 
 
 @schedule(settings=REPLICA)
-def a_refused_operation_takes_all_with_it(world: World) -> Findings:
+def a_refused_operation_aborts_its_transaction(world: World) -> Findings:
     """A transaction credits one account and overdraws another, so neither change may apply."""
     _open_bank(world)
-    told = answered(world, "B", Txn(None, (_add(RICH, 50), _add(POOR, -50))))
+    outcome = answered(world, "B", Txn(None, (_add(RICH, 50), _add(POOR, -50))))
     balances = _balances(world, "A")
-    return findings(not_refused=not isinstance(told, Refused), half_applied=sum(balances) != 110)
+    return findings(not_refused=not isinstance(outcome, Refused), half_applied=sum(balances) != 110)
 
 
 @schedule(settings=REPLICA)
@@ -96,14 +96,14 @@ def an_invariant_holds_inside_a_transaction(world: World) -> Findings:
 
 
 @schedule(settings=REPLICA)
-def a_condition_sees_what_the_command_before_did(world: World) -> Findings:
+def a_condition_sees_earlier_commands_of_its_entry(world: World) -> Findings:
     """Two conditional requests for the last seat share one log entry, and only one may succeed."""
     world.boot("A")
     answered(world, "A", Put(b"seats", b"1"))
     free = Clause(b"seats", Target.NUMBER, Operator.GE, (1,))
     asked = [Submission(world, "A", Request(_add(b"seats", -1), free)) for _ in range(2)]
-    world.until(lambda: all(each.told for each in asked))
-    entries = {each.told[0].index for each in asked if isinstance(each.told[0], Answer)}
+    world.until(lambda: all(each.outcomes for each in asked))
+    entries = {each.outcomes[0].index for each in asked if isinstance(each.outcomes[0], Answer)}
     sold = [each for each in asked if isinstance(each.result, UpdateResult)]
     full = [each for each in asked if isinstance(each.result, Unmet)]
     return findings(
@@ -175,7 +175,7 @@ def compare_and_set_ignores_its_expectation() -> Patch:
     return replaced(writes, "meets", meets)
 
 
-@mutant(a_refused_operation_takes_all_with_it, "half-applied")
+@mutant(a_refused_operation_aborts_its_transaction, "half-applied")
 def transaction_half_applied() -> Patch:
     """Bug: if one operation of a transaction is rejected, earlier operations still apply."""
     write = Keys.write
@@ -191,7 +191,7 @@ def transaction_half_applied() -> Patch:
     return replaced(Keys, "write", does_what_it_can)
 
 
-@mutant(a_condition_sees_what_the_command_before_did, "sold-twice")
+@mutant(a_condition_sees_earlier_commands_of_its_entry, "sold-twice")
 def condition_on_the_state_before_the_entry() -> Patch:
     """Bug: a condition does not see the effects of earlier commands in the same log entry."""
     apply, decide = StateMachine.apply, StateMachine._decide  # noqa: SLF001 - the bug is injected here

@@ -48,7 +48,7 @@ RETENTION_MS = 4_000
 SHORT = replace(REPLICA, bounds=Bounds(ApplyLimits(key_retention_ms=RETENTION_MS)))
 
 
-def said(mutation: Mutation, identity: RequestId = KEY) -> Request:
+def identified(mutation: Mutation, identity: RequestId = KEY) -> Request:
     """Add a request ID to a mutation."""
     return Request(mutation, identity=identity)
 
@@ -59,7 +59,7 @@ def add(key: bytes, number: int) -> Update:
 
 
 @schedule(settings=SNAPSHOTS)
-def what_was_answered_is_answered_after_a_restart(world: World) -> Findings:
+def deduplication_survives_a_restart(world: World) -> Findings:
     """Retries are still deduplicated, by idempotency key and by session, after all nodes restart
     from snapshots.
     """
@@ -67,40 +67,40 @@ def what_was_answered_is_answered_after_a_restart(world: World) -> Findings:
     session = answered(world, "A", SessionOpen())
     assert isinstance(session, SessionResult)
     requests = [
-        said(add(b"c", 1)),
-        said(add(b"c", 1), SessionRequestId(session.session_id, 1, 1)),
+        identified(add(b"c", 1)),
+        identified(add(b"c", 1), SessionRequestId(session.session_id, 1, 1)),
     ]
     first = [answered(world, name, each) for name, each in zip("AB", requests, strict=True)]
     now_leads = restarted(world)
     again = [answered(world, now_leads, each) for each in requests]
-    told = [each.result if isinstance(each, Replayed) else None for each in again]
+    outcome = [each.result if isinstance(each, Replayed) else None for each in again]
     found = machine(world, now_leads).store.keys.entry(b"c")
-    return findings(done_twice=found is None or found.value != b"2", differs=told != first)
+    return findings(done_twice=found is None or found.value != b"2", differs=outcome != first)
 
 
 @schedule(settings=REPLICA)
-def a_refusal_is_told_again(world: World) -> Findings:
+def a_retry_gets_the_stored_refusal(world: World) -> Findings:
     """A retry of a rejected request gets the same rejection, even if it would now succeed."""
     world.boot("A")
     answered(world, "A", SetInvariant(b"acct/", is_prefix=True, minimum=0))
-    request = said(add(b"acct/0", -5))
+    request = identified(add(b"acct/0", -5))
     first = answered(world, "A", request)
     answered(world, "A", put("acct/0", 100))
     again = answered(world, "B", request)
     refused = isinstance(first, Refused) and first.reason is Reason.INVARIANT
-    return findings(not_refused=not refused, done_after_all=again_told(again) != first)
+    return findings(not_refused=not refused, done_after_all=replayed_result(again) != first)
 
 
-def again_told(result: Result) -> Result | None:
+def replayed_result(result: Result) -> Result | None:
     """Return the original result of a deduplicated request, or None if it was not deduplicated."""
     return result.result if isinstance(result, Replayed) else None
 
 
 @schedule(settings=REPLICA)
-def an_identity_is_of_one_request(world: World) -> Findings:
+def a_request_id_is_bound_to_its_content(world: World) -> Findings:
     world.boot("A")
-    answered(world, "A", said(put("k", 1)))
-    other = answered(world, "A", said(put("k", 2)))
+    answered(world, "A", identified(put("k", 1)))
+    other = answered(world, "A", identified(put("k", 2)))
     refused = isinstance(other, Refused) and other.reason is Reason.KEY_REUSED
     return findings(answered_for_another=not refused)
 
@@ -108,10 +108,10 @@ def an_identity_is_of_one_request(world: World) -> Findings:
 @schedule(settings=REPLICA)
 def two_copies_in_one_entry_are_one_effect(world: World) -> Findings:
     world.boot("A")
-    copies = [Submission(world, "A", said(add(b"c", 1))) for _ in range(2)]
-    world.until(lambda: all(each.told for each in copies))
-    told = [each.told[0] for each in copies]
-    entries = {each.index for each in told if isinstance(each, Answer)}
+    copies = [Submission(world, "A", identified(add(b"c", 1))) for _ in range(2)]
+    world.until(lambda: all(each.outcomes for each in copies))
+    outcome = [each.outcomes[0] for each in copies]
+    entries = {each.index for each in outcome if isinstance(each, Answer)}
     found = machine(world, "A").store.keys.entry(b"c")
     assert found is not None
     return findings(
@@ -122,10 +122,10 @@ def two_copies_in_one_entry_are_one_effect(world: World) -> Findings:
 
 
 @schedule(settings=SHORT)
-def a_key_is_kept_for_as_long_as_is_said(world: World) -> Findings:
+def an_idempotency_key_lasts_for_its_retention(world: World) -> Findings:
     """An idempotency key deduplicates retries during its retention time, but not afterwards."""
     world.boot("A")
-    request = said(add(b"c", 1))
+    request = identified(add(b"c", 1))
     answered(world, "A", request)
     world.run(RETENTION_MS / 1000.0 - 1.0)
     early = answered(world, "A", request)
@@ -137,11 +137,11 @@ def a_key_is_kept_for_as_long_as_is_said(world: World) -> Findings:
 
 
 @schedule(settings=REPLICA)
-def what_was_resolved_as_never_applied_never_is(world: World) -> Findings:
+def a_request_resolved_as_not_applied_is_rejected(world: World) -> Findings:
     """A request that arrives after its client was told "never applied" must be rejected."""
     world.boot("A")
     asked = answered(world, "A", Resolve(KEY))
-    late = answered(world, "B", said(put("k", 1)))
+    late = answered(world, "B", identified(put("k", 1)))
     burned = isinstance(late, Refused) and late.reason is Reason.ABANDONED
     return findings(
         told_something=asked != Resolved(None),
@@ -163,27 +163,27 @@ def a_session_id_is_given_once(world: World) -> Findings:
 
 
 @schedule(settings=REPLICA)
-def a_key_speaks_for_itself_after_failover(world: World) -> Findings:
+def an_idempotency_key_survives_a_failover(world: World) -> Findings:
     """A retry with the same idempotency key is deduplicated after the leader has crashed."""
     world.boot("A")
     world.network.links["A", "B"].delay = (0.2, 0.2)
-    request = said(Put(b"k", b"7"))
+    request = identified(Put(b"k", b"7"))
     asked = Submission(world, "B", request)
     world.until(lambda: machine(world, "A").store.keys.entry(b"k"))
     world.crash("A")
-    world.until(lambda: asked.told and world.leader() in ("B", "C") and machine(world, "C"))
+    world.until(lambda: asked.outcomes and world.leader() in ("B", "C") and machine(world, "C"))
     world.run(1.0)
     again = answered(world, "C", request)
     found = machine(world, "C").store.keys.entry(b"k")
     assert found is not None
-    told = again_told(again)
-    return findings(done_twice=found.version != 1, lost=not isinstance(told, PutResult))
+    outcome = replayed_result(again)
+    return findings(done_twice=found.version != 1, lost=not isinstance(outcome, PutResult))
 
 
 # -- Mutants
 
 
-@mutant(what_was_answered_is_answered_after_a_restart, "done-twice")
+@mutant(deduplication_survives_a_restart, "done-twice")
 def retry_record_missing_from_snapshots() -> Patch:
     """Bug: snapshots omit deduplication records, so a retry after a restart is applied twice."""
 
@@ -210,14 +210,14 @@ def _record_unless(is_forgotten: type[Result]) -> Patch:
     return replaced(Deduplication, "record", unless)
 
 
-@mutant(a_refusal_is_told_again, "done-after-all")
+@mutant(a_retry_gets_the_stored_refusal, "done-after-all")
 def refusal_not_recorded() -> Patch:
     """Bug: rejections are not recorded for deduplication, so a late duplicate may be applied."""
     return _record_unless(Refused)
 
 
-@mutant(an_identity_is_of_one_request, "answered-for-another")
-def identity_not_bound_to_the_request() -> Patch:
+@mutant(a_request_id_is_bound_to_its_content, "answered-for-another")
+def request_id_not_bound_to_its_content() -> Patch:
     """Bug: a different request that reuses a request ID gets the first request's result."""
     find = Deduplication.find
 
@@ -233,12 +233,12 @@ def identity_not_bound_to_the_request() -> Patch:
 
 
 @mutant(two_copies_in_one_entry_are_one_effect, "both-done")
-def identities_of_a_batch_checked_up_front() -> Patch:
+def request_ids_of_a_batch_checked_up_front() -> Patch:
     """Bug: two copies of a request in the same log entry are both applied."""
     apply, find, record = StateMachine.apply, Deduplication.find, Deduplication.record
     new: set[RequestId] = set()
 
-    def looks_first(self: StateMachine, index: int, entry: Entry) -> EntryResult | InProgress:
+    def checks_first(self: StateMachine, index: int, entry: Entry) -> EntryResult | InProgress:
         new.clear()
         for each in entry.commands:
             identity = each.identity if isinstance(each, Request) else None
@@ -263,7 +263,7 @@ def identities_of_a_batch_checked_up_front() -> Patch:
             record(self, identity, request_hash, result, **more)  # type: ignore[arg-type]  # as given
 
     return together(
-        replaced(StateMachine, "apply", looks_first),
+        replaced(StateMachine, "apply", checks_first),
         replaced(Deduplication, "find", finds),
         replaced(Deduplication, "record", records),
     )
@@ -275,7 +275,7 @@ def _outcome(identities: Deduplication, identity: RequestId) -> object:
     return identities.outcomes.of_sequence(identity.session_id, identity.sequence)
 
 
-@mutant(a_key_is_kept_for_as_long_as_is_said, "forgotten-early")
+@mutant(an_idempotency_key_lasts_for_its_retention, "forgotten-early")
 def key_evicted_before_its_retention() -> Patch:
     """Bug: idempotency keys are forgotten after a tenth of their retention time."""
     age_out = Deduplication.age_out
@@ -287,19 +287,19 @@ def key_evicted_before_its_retention() -> Patch:
     return replaced(Deduplication, "age_out", early)
 
 
-@mutant(what_was_resolved_as_never_applied_never_is, "burned-but-done")
+@mutant(a_request_resolved_as_not_applied_is_rejected, "burned-but-done")
 def resolve_does_not_burn() -> Patch:
     """Bug: a request that was reported as never applied is still applied if it arrives late."""
     resolve = Deduplication.resolve
 
-    def only_looks(
+    def only_reads(
         self: Deduplication, identity: RequestId, now_ms: int, limits: ApplyLimits, user_id: int
     ) -> Resolved | Refused:
         if _outcome(self, identity) is None:
             return Resolved(None)
         return resolve(self, identity, now_ms, limits, user_id)
 
-    return replaced(Deduplication, "resolve", only_looks)
+    return replaced(Deduplication, "resolve", only_reads)
 
 
 @mutant(a_session_id_is_given_once, "given-again")

@@ -17,7 +17,7 @@ NARROW = replace(
 
 
 @schedule(settings=REPLICA)
-def what_was_forwarded_and_lost_is_unknown(world: World) -> Findings:
+def a_forwarded_write_with_a_lost_response_is_unknown(world: World) -> Findings:
     """The leader commits a write that a follower forwarded, but the response is lost. The follower
     must report the outcome as unknown.
     """
@@ -26,12 +26,12 @@ def what_was_forwarded_and_lost_is_unknown(world: World) -> Findings:
     asked = Submission(world, "B", put("k", 7))
     world.until(lambda: machine(world, "A").store.keys.entry(b"k"))
     world.reset("A", "B")
-    world.until(lambda: asked.told)
+    world.until(lambda: asked.outcomes)
     world.network.links["A", "B"].delay = (0.001, 0.001)
     world.until(partial(machine(world, "B").store.keys.entry, b"k"))
-    told = asked.told[0]
-    refused = isinstance(told, RequestFailure) and told.outcome is Outcome.NOT_APPLIED
-    return findings(refused_but_applied=refused, answered=isinstance(told, Answer))
+    outcome = asked.outcomes[0]
+    refused = isinstance(outcome, RequestFailure) and outcome.outcome is Outcome.NOT_APPLIED
+    return findings(refused_but_applied=refused, answered=isinstance(outcome, Answer))
 
 
 @schedule(settings=REPLICA)
@@ -43,7 +43,7 @@ def nothing_is_forwarded_that_no_answer_can_follow(world: World) -> Findings:
     world.network.reset("A", "B")
     world.run(0.01)
     asked = Submission(world, "B", put("k", 7))
-    world.until(lambda: asked.told)
+    world.until(lambda: asked.outcomes)
     took = world.now - asked.sent_at
     world.run(0.5)
     answered(world, "B", put("k", 8))
@@ -57,37 +57,37 @@ def many_large_answers_break_no_link(world: World) -> Findings:
     large = int("1" * 4_000)
     answered(world, "A", put("large", large))
     asked = [Submission(world, "B", Txn(None, (Get(b"large"),))) for _ in range(200)]
-    world.until(lambda: all(each.told for each in asked))
+    world.until(lambda: all(each.outcomes for each in asked))
     written = [Submission(world, "B", put(f"k{number}", large)) for number in range(200)]
-    world.until(lambda: all(each.told for each in written))
-    told = [each.told[0] for each in written]
+    world.until(lambda: all(each.outcomes for each in written))
+    outcome = [each.outcomes[0] for each in written]
     return findings(
         unanswered=not all(each.result for each in asked),
         unknown=any(
-            isinstance(each, RequestFailure) and each.outcome is Outcome.UNKNOWN for each in told
+            isinstance(each, RequestFailure) and each.outcome is Outcome.UNKNOWN for each in outcome
         ),
     )
 
 
 @schedule(settings=REPLICA)
-def what_a_silent_leader_has_is_unknown_once_it_is_deposed(world: World) -> Findings:
+def a_write_forwarded_to_a_deposed_leader_is_unknown(world: World) -> Findings:
     """The leader is paused with its connections open. A forwarded write must fail with an unknown
     outcome soon after the next election.
     """
     world.boot("A")
     world["A"].pause()
     asked = Submission(world, "B", put("k", 7))
-    world.until(lambda: asked.told)
+    world.until(lambda: asked.outcomes)
     took = world.now - asked.sent_at
-    told = asked.told[0]
-    unknown = isinstance(told, RequestFailure) and told.outcome is Outcome.UNKNOWN
+    outcome = asked.outcomes[0]
+    unknown = isinstance(outcome, RequestFailure) and outcome.outcome is Outcome.UNKNOWN
     return findings(not_unknown=not unknown, unanswered=took > 2.5)
 
 
 # -- Mutants
 
 
-@mutant(what_was_forwarded_and_lost_is_unknown, "refused-but-applied")
-def forwarded_and_lost_told_as_refused() -> Patch:
+@mutant(a_forwarded_write_with_a_lost_response_is_unknown, "refused-but-applied")
+def forwarded_write_reported_as_not_applied() -> Patch:
     """Bug: a follower that loses its leader reports forwarded commands as not applied."""
     return edited(Forwarder, "_give_up", "Outcome.UNKNOWN", "Outcome.NOT_APPLIED")

@@ -51,7 +51,7 @@ SHORT_PAST = replace(
 
 
 @schedule(settings=SHORT_PAST)
-def every_node_forgets_the_same(world: World) -> Findings:
+def every_node_compacts_to_the_same_revision(world: World) -> Findings:
     """All nodes compact their history identically, even if their clocks differ widely."""
     for name, zero in zip(world.names, (0.0, 50.0, 1000.0), strict=True):
         world[name].clock.offset = zero
@@ -69,7 +69,7 @@ def every_node_forgets_the_same(world: World) -> Findings:
 
 
 @schedule(settings=SNAPSHOTS)
-def the_past_is_the_same_after_a_restart(world: World) -> Findings:
+def the_history_survives_a_restart(world: World) -> Findings:
     world.boot("A")
     written = [answered(world, "A", put("k", number)) for number in (1, 2, 3)]
     entries = [each.entry for each in written if isinstance(each, PutResult)]
@@ -80,7 +80,7 @@ def the_past_is_the_same_after_a_restart(world: World) -> Findings:
 
 
 @schedule(settings=SHORT_PAST)
-def what_is_forgotten_is_refused(world: World) -> Findings:
+def a_read_at_a_compacted_revision_is_refused(world: World) -> Findings:
     """Reads at retained revisions succeed, but reads at compacted or future revisions fail."""
     world.boot("A")
     first = answered(world, "A", put("k", 0))
@@ -119,7 +119,7 @@ def revision_reused_after_restart() -> Patch:
     return replaced(StateLoading, "machine", of_the_keys)
 
 
-@mutant(every_node_forgets_the_same, "states-differ")
+@mutant(every_node_compacts_to_the_same_revision, "states-differ")
 def history_trimmed_by_local_clock() -> Patch:
     """Bug: each node compacts key history by its own clock instead of by the log's timestamps."""
     apply, trim = Replica.apply, History.trim
@@ -137,7 +137,7 @@ def history_trimmed_by_local_clock() -> Patch:
     )
 
 
-@mutant(the_past_is_the_same_after_a_restart, "past-differs")
+@mutant(the_history_survives_a_restart, "past-differs")
 def history_missing_from_snapshots() -> Patch:
     """Bug: snapshots omit the key history, and loading does not detect the omission."""
 
@@ -153,7 +153,7 @@ def history_missing_from_snapshots() -> Patch:
     )
 
 
-@mutant(what_is_forgotten_is_refused, "forgotten-but-answered")
+@mutant(a_read_at_a_compacted_revision_is_refused, "forgotten-but-answered")
 def read_of_a_forgotten_revision_answered() -> Patch:
     """Bug: a read at a compacted revision returns newer data instead of an error."""
     forget = History._forget_through  # noqa: SLF001 - the bug is injected here

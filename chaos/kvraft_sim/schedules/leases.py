@@ -68,7 +68,7 @@ def a_keepalive_counts_once_it_is_committed(world: World) -> Findings:
     alone = Submission(world, "A", LeaseKeepAlive(lease.lease_id))
     world.run(4.0)
     world.heal()
-    world.until(lambda: alone.told)
+    world.until(lambda: alone.outcomes)
     return findings(acknowledged_alone=isinstance(alone.result, LeaseResult))
 
 
@@ -105,10 +105,12 @@ def a_keepalive_is_answered_by_a_later_entry(world: World) -> Findings:
     before = counters()["commands"]
     first = Submission(world, "A", LeaseKeepAlive(LEASE))
     world.until(lambda: counters()["commands"] > before)
-    assert not first.told, "the first renewal is in flight"
+    assert not first.outcomes, "the first renewal is in flight"
     repeats = [Submission(world, "A", LeaseKeepAlive(LEASE)) for _ in range(5)]
-    world.until(lambda: all(each.told for each in (first, *repeats)))
-    indexes = [it.index for each in (first, *repeats) for it in each.told if isinstance(it, Answer)]
+    world.until(lambda: all(each.outcomes for each in (first, *repeats)))
+    indexes = [
+        it.index for each in (first, *repeats) for it in each.outcomes if isinstance(it, Answer)
+    ]
     return findings(
         counted_from_before=indexes[0] in indexes[1:],
         not_merged=counters()["commands"] > before + 2,
@@ -186,8 +188,8 @@ def keepalive_acknowledged_before_commit() -> Patch:
         if isinstance(command, LeaseKeepAlive):
             lease = machine.store.describe_lease(command.lease_id)
             if lease is not None:
-                told = LeaseResult(command.lease_id, lease.ttl_ms, lease.ttl_ms)
-                done(Answer(told, machine.store.revision, machine.store.index))
+                outcome = LeaseResult(command.lease_id, lease.ttl_ms, lease.ttl_ms)
+                done(Answer(outcome, machine.store.revision, machine.store.index))
                 submit(self, command, deadline, lambda _: None)
                 return
         submit(self, command, deadline, done, connection)

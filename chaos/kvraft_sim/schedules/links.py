@@ -9,9 +9,7 @@ from kvraft_sim.schedules.scripting import PLAIN, Findings, decoded, findings, l
 SNAPSHOTS = replace(PLAIN, flow=replace(PLAIN.flow, log_tail_bytes=0, snapshot_chunk_bytes=300))
 
 
-def lose_what_is_on_the_way_back(
-    world: World, source: str, target: str, kind: type[Message]
-) -> bool:
+def lose_the_response(world: World, source: str, target: str, kind: type[Message]) -> bool:
     """Reset the connection from `source` to `target`, and return whether a message of type `kind`
     was lost with it.
     """
@@ -32,7 +30,7 @@ def the_answer_to_a_probe_is_lost_alone(world: World) -> Findings:
     for _ in range(5):
         world.write("A")
     world.run(0.15)
-    lost = lose_what_is_on_the_way_back(world, "B", "A", AppendAck)
+    lost = lose_the_response(world, "B", "A", AppendAck)
     begun = world.now
     while world["B"].applied != world["A"].applied and world.now - begun < 30.0:
         world.run(0.02)
@@ -50,7 +48,7 @@ def the_answer_to_a_vote_request_is_lost_alone(world: World) -> Findings:
         world.run(0.0005)
         votes = decoded(world.network.in_flight("C", "B"), VoteAnswer)
     term = world["B"].term
-    lost = lose_what_is_on_the_way_back(world, "C", "B", VoteAnswer)
+    lost = lose_the_response(world, "C", "B", VoteAnswer)
     begun = world.now
     while not world["B"].leads and world.now - begun < 10.0:
         world.run(0.01)
@@ -105,7 +103,7 @@ def the_answers_of_a_snapshot_window_are_lost_alone(world: World) -> Findings:
         back = decoded(world.network.in_flight("B", "A"), SnapshotAck)
         if back:
             break
-    lost = lose_what_is_on_the_way_back(world, "B", "A", SnapshotAck)
+    lost = lose_the_response(world, "B", "A", SnapshotAck)
     world.network.links["B", "A"].delay = (0.001, 0.001)
     begun = world.now
     while world["B"].applied != world["A"].applied and world.now - begun < 30.0:
@@ -148,7 +146,7 @@ def a_reconnect_in_the_middle_of_a_snapshot_leaves_no_gap(world: World) -> Findi
 
 
 @schedule(settings=SNAPSHOTS)
-def a_snapshot_floods_nobody(world: World) -> Findings:
+def a_snapshot_transfer_has_flow_control(world: World) -> Findings:
     world.boot("A")
     world.crash("B")
     for _ in range(300):

@@ -228,7 +228,7 @@ def the_leader_is_lost_while_it_removes_a_voter(world: World) -> Findings:
 
 
 @schedule(size=4, settings=REAL, guards={"vote_for_newcomers": "does-not-serve"})
-def a_new_voter_needs_the_vote_of_one_that_lags(world: World) -> Findings:
+def a_lagging_node_votes_for_a_new_member(world: World) -> Findings:
     """A lagging node must vote for a new member that it does not know yet (octo-im #43)."""
     cluster = bootstrapped(world, "ABC")
     world.crash("C")
@@ -239,7 +239,7 @@ def a_new_voter_needs_the_vote_of_one_that_lags(world: World) -> Findings:
 
 
 @schedule(size=4, settings=REAL, guards={"vote_for_newcomers": "does-not-serve"})
-def one_that_lags_knows_the_candidates_name_with_another_disk(world: World) -> Findings:
+def a_lagging_voter_knows_the_candidates_former_disk(world: World) -> Findings:
     cluster = bootstrapped(world, "ABC")
     world.crash("C")
     _swap(cluster, "B", "D")
@@ -304,7 +304,7 @@ def all_restart_with_their_first_settings(world: World) -> Findings:
 
 
 @schedule(size=4, settings=REAL)
-def a_learner_never_comes(world: World) -> Findings:
+def a_learner_never_starts(world: World) -> Findings:
     """A learner that never starts must not be promoted (etcd #15096). It must not count towards the
     quorum, and must be removable (etcd #3477).
     """
@@ -415,8 +415,10 @@ def a_learner_has_too_little_memory(world: World) -> Findings:
     world["D"].memory_limit = 32 << 20
     _learners(cluster, "D")
     world.run(SETTLE_S)
-    told = Code.PROMOTION_NEEDS_MEMORY in {it.code for it in application(world["A"]).problems()}
-    found = findings(promoted="D" in cluster.voters or not told, does_not_serve=not serves(world))
+    reported = Code.PROMOTION_NEEDS_MEMORY in {it.code for it in application(world["A"]).problems()}
+    found = findings(
+        promoted="D" in cluster.voters or not reported, does_not_serve=not serves(world)
+    )
     world["D"].memory_limit = 1 << 50
     world.until(lambda: "D" in cluster.voters, SETTLE_S)
     return found
@@ -517,7 +519,7 @@ def members_move_one_after_the_other(world: World) -> Findings:
 
 
 @schedule(size=3, settings=REAL)
-def an_old_address_is_heard_during_the_dial_of_the_new_one(world: World) -> Findings:
+def an_old_address_is_announced_during_the_dial_of_the_new_one(world: World) -> Findings:
     """A member's old address is announced while the leader is dialing the new address. The leader
     must record the address that it actually connected to.
     """
@@ -739,7 +741,7 @@ def log_not_read_for_members() -> Patch:
     return replaced(Membership, "__init__", without_log)
 
 
-@mutant(a_learner_never_comes, "does-not-serve")
+@mutant(a_learner_never_starts, "does-not-serve")
 def learners_count() -> Patch:
     """Bug: learners are counted when computing the quorum size."""
 
@@ -749,8 +751,8 @@ def learners_count() -> Patch:
     return replaced(Configuration, "majority", property(majority))
 
 
-@mutant(a_learner_never_comes, "promoted")
-def promoted_unseen() -> Patch:
+@mutant(a_learner_never_starts, "promoted")
+def promoted_before_catching_up() -> Patch:
     """Bug: a learner is promoted even if it has not caught up."""
     return together(
         replaced(Reconfiguration, "_obstacle", _nothing),
@@ -809,7 +811,7 @@ def moves_not_passed_on() -> Patch:
     return replaced(PeerSet, "_announce_moves", _nothing)
 
 
-@mutant(an_old_address_is_heard_during_the_dial_of_the_new_one, "address-lost")
+@mutant(an_old_address_is_announced_during_the_dial_of_the_new_one, "address-lost")
 def connected_where_the_next_dial_goes() -> Patch:
     """Bug: if a peer's address changes while connecting, the new one is recorded unverified."""
     outbound_up = RaftEngine.on_outbound_up

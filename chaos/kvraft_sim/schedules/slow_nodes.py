@@ -53,10 +53,10 @@ def a_transfer_ends_on_slow_disks(world: World) -> Findings:
     world.boot("A")
     slow_down(world, "ABC", 1.5)
     keep_writing(world, 2.0)
-    told: list[NotHandedOver | None] = []
-    world["A"].post(lambda: world["A"].engine().transfer_leadership("B", told.append))
-    world.until(lambda: told, 15.0)
-    return findings(not_handed_over=told != [None])
+    outcomes: list[NotHandedOver | None] = []
+    world["A"].post(lambda: world["A"].engine().transfer_leadership("B", outcomes.append))
+    world.until(lambda: outcomes, 15.0)
+    return findings(not_handed_over=outcomes != [None])
 
 
 @schedule(settings=LONG_TIMEOUT)

@@ -44,7 +44,7 @@ def fall_behind(world: World, name: str, count: int = 100) -> None:
 
 
 @schedule(settings=FEW_CHUNKS)
-def an_old_snapshot_winds_nothing_back(world: World) -> Findings:
+def an_old_snapshot_does_not_roll_back_the_log(world: World) -> Findings:
     """An old snapshot is delivered to a follower again, and must not roll back its log."""
     world.boot("A")
     fall_behind(world, "C")
@@ -114,7 +114,7 @@ def a_snapshot_of_a_newer_term_survives_a_crash(world: World) -> Findings:
 
 
 @schedule(settings=FEW_CHUNKS, seeds=tuple(range(5)))
-def a_leader_has_a_snapshot_of_what_its_log_lacks(world: World) -> Findings:
+def a_leaders_snapshot_is_ahead_of_its_stored_log(world: World) -> Findings:
     """The leader's snapshot includes committed entries that are only in the followers' logs."""
     world.boot("A")
     node = world["A"]
@@ -243,7 +243,7 @@ def a_damaged_snapshot_is_refused(world: World) -> Findings:
 # -- Mutants
 
 
-@mutant(an_old_snapshot_winds_nothing_back, "node-stopped")
+@mutant(an_old_snapshot_does_not_roll_back_the_log, "node-stopped")
 def snapshot_older_than_the_log_accepted() -> Patch:
     """Bug: a follower installs every snapshot, even one older than its own state."""
 

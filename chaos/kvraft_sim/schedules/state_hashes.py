@@ -29,7 +29,7 @@ def a_state_hash_sees_every_difference(world: World) -> Findings:
 
 
 @schedule(settings=REPLICA)
-def a_state_hash_sees_who_asked_and_what_was(world: World) -> Findings:
+def a_state_hash_covers_sessions_and_history(world: World) -> Findings:
     world.boot("A")
     session = answered(world, "A", SessionOpen())
     assert isinstance(session, SessionResult)
@@ -93,13 +93,13 @@ def _hash_without(*left_out: str) -> Patch:
     return replaced(snapshots, "state_hash", digest_of_the_rest)
 
 
-@mutant(a_state_hash_sees_who_asked_and_what_was, "blind-to-sessions")
+@mutant(a_state_hash_covers_sessions_and_history, "blind-to-sessions")
 def state_hash_blind_to_sessions() -> Patch:
     """Bug: the state hash ignores sessions and stored request results."""
     return _hash_without("_session_pieces", "_outcome_pieces")
 
 
-@mutant(a_state_hash_sees_who_asked_and_what_was, "blind-to-history")
+@mutant(a_state_hash_covers_sessions_and_history, "blind-to-history")
 def state_hash_blind_to_history() -> Patch:
     """Bug: the state hash ignores the key history."""
     return _hash_without("_history_pieces")

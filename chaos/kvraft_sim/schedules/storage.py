@@ -11,8 +11,8 @@ from kvraft_sim.runtime.disk import Loss, Step
 from kvraft_sim.runtime.patches import Patch, edited, replaced
 from kvraft_sim.scenarios.crashes import (
     Explorer,
-    IdentitySubject,
     LogSubject,
+    NodeMetadataSubject,
     SnapshotSubject,
     Subject,
     Violation,
@@ -42,8 +42,8 @@ def crash_states_of_snapshots(_: World) -> Findings:
 
 
 @schedule()
-def crash_states_of_the_identity(_: World) -> Findings:
-    return _explore(IdentitySubject)
+def crash_states_of_the_node_metadata(_: World) -> Findings:
+    return _explore(NodeMetadataSubject)
 
 
 @schedule()
@@ -102,7 +102,7 @@ def new_segment_without_directory_fsync() -> Patch:
 
 
 @mutant(crash_states_of_the_log, BROKEN)
-def tail_believed_without_a_second_fsync() -> Patch:
+def tail_trusted_without_a_second_fsync() -> Patch:
     """Bug: recovery treats log data in the page cache as durable, without an fsync."""
 
     def settle(_disk: Disk, _path: str, _segment: segment.Segment, _size: int) -> None:

@@ -10,7 +10,7 @@ from kvraft.core.tables.locks import LockRequests
 from kvraft_sim.cluster.world import World
 from kvraft_sim.runtime.patches import Patch, edited, replaced
 from kvraft_sim.schedules.clients import REPLICA, answered, machine
-from kvraft_sim.schedules.locks import asked, is_held, lease, stands, take
+from kvraft_sim.schedules.locks import asked, is_held, lease, state_of, take
 from kvraft_sim.schedules.scripting import Findings, findings, mutant, schedule
 
 KEY = b"counter"
@@ -51,7 +51,7 @@ def a_lapsed_turn_ends_its_queue(world: World) -> Findings:
     """The waiters may have stopped with the holder, and must not each block the key for a turn."""
     _queue(world, b"first", b"second")
     world.run(LAPSED_S)
-    return findings(key_blocked=stands(world, b"second").standing is not LockRequestState.ENDED)
+    return findings(key_blocked=state_of(world, b"second").standing is not LockRequestState.ENDED)
 
 
 @schedule(settings=REPLICA)

@@ -115,7 +115,7 @@ def newer_commands_wait_for_the_upgrade(world: World) -> Findings:
             Acquire(b"turn", (b"j",), LockMode.TURN, wait_ms=0),
         )
     )
-    world.until(lambda: convertible.told and all(each.told for each in newer))
+    world.until(lambda: convertible.outcomes and all(each.outcomes for each in newer))
     return findings(
         refused_needlessly=not isinstance(convertible.result, UpdateResult),
         accepted=any(each.result and not isinstance(each.result, Refused) for each in newer),
@@ -282,10 +282,10 @@ def members_change_before_the_addresses_are_recorded() -> Patch:
 def upgrade_waits_for_absent_learners() -> Patch:
     """Bug: a learner that has never started blocks the upgrade of the cluster."""
 
-    def nobody(*_: object) -> tuple[str, ...]:
+    def no_members(*_: object) -> tuple[str, ...]:
         return ()
 
-    return replaced(upgrades, "skipped", nobody)
+    return replaced(upgrades, "skipped", no_members)
 
 
 @mutant(an_upgrade_skips_a_voter_that_never_joined, "blocked")
@@ -314,8 +314,10 @@ def upgrade_without_the_last_node() -> Patch:
     connected_members = upgrades.connected_members
 
     def as_new_as_this(consensus: Consensus) -> dict[str, Hello]:
-        told = connected_members(consensus)
-        return {name: replace(each, command_version=NEWEST_VERSION) for name, each in told.items()}
+        connected = connected_members(consensus)
+        return {
+            name: replace(each, command_version=NEWEST_VERSION) for name, each in connected.items()
+        }
 
     return together(
         replaced(upgrades, "connected_members", as_new_as_this),
@@ -342,20 +344,25 @@ def version_noted_with_the_disk_of_a_hello() -> Patch:
     """Bug: recording a member's version also records the unverified ID of its data directory."""
     submit = Replica._submit_own  # noqa: SLF001 - the bug is injected here
 
-    def as_said(self: Replica, command: Bootstrap | MemberDisk | Upgrade, done: Done) -> None:
+    def as_announced(self: Replica, command: Bootstrap | MemberDisk | Upgrade, done: Done) -> None:
         if isinstance(command, MemberDisk):
-            said = self.consensus.known_peers().get(command.member.name)
-            if said is not None:
-                member = replace(command.member, disk_id=said.disk_id)
+            announced = self.consensus.known_peers().get(command.member.name)
+            if announced is not None:
+                member = replace(command.member, disk_id=announced.disk_id)
                 command = MemberDisk(member)
         submit(self, command, done)
 
-    def version_said(_: Upgrades, member: Member, hellos: Mapping[str, Hello]) -> int:
-        said = hellos.get(member.name)
-        return known_version(member.command_version) if said is None else said.command_version
+    def announced_version(_: Upgrades, member: Member, hellos: Mapping[str, Hello]) -> int:
+        announced = hellos.get(member.name)
+        return (
+            known_version(member.command_version)
+            if announced is None
+            else announced.command_version
+        )
 
     return together(
-        replaced(Replica, "_submit_own", as_said), replaced(Upgrades, "_version", version_said)
+        replaced(Replica, "_submit_own", as_announced),
+        replaced(Upgrades, "_version", announced_version),
     )
 
 

@@ -33,16 +33,16 @@ def _opened(world: World, name: str, start: int) -> Watcher:
 
 def _taken(world: World, name: str, watcher: Watcher) -> list[Message]:
     """Run the node for one second, and return all messages that the watch delivers."""
-    said: list[Message] = []
+    messages: list[Message] = []
 
     def take() -> None:
         while (message := watcher.take()) is not None:
-            said.append(message)
+            messages.append(message)
 
     for _ in range(50):
         world[name].post(take)
         world.run(0.02)
-    return said
+    return messages
 
 
 @schedule(settings=SLOW)
@@ -54,8 +54,8 @@ def a_slow_watch_misses_nothing(world: World) -> Findings:
     awake = _taken(world, "A", watcher)
     for number in range(1, 6 * BUFFER):
         answered(world, "A", put("k", number))
-    said = awake + _taken(world, "A", watcher)
-    values = [each.event.record for message in said for each in message.changes]
+    messages = awake + _taken(world, "A", watcher)
+    values = [each.event.record for message in messages for each in message.changes]
     seen = [int(record[0]) for record in values if record is not None]
     counted = replica(world, "A").watches.fell_behind
     return findings(
@@ -67,17 +67,17 @@ def a_slow_watch_misses_nothing(world: World) -> Findings:
 
 
 @schedule(settings=SLOW)
-def a_mark_of_progress_promises_what_was_handed_out(world: World) -> Findings:
+def a_progress_notification_covers_only_delivered_events(world: World) -> Findings:
     """After a watch message reports a revision, later messages contain only newer events."""
     world.boot("A")
     for number in range(6 * BUFFER):
         answered(world, "A", put("k", number))
-    said = _taken(world, "A", _opened(world, "A", 2))
+    messages = _taken(world, "A", _opened(world, "A", 2))
     ahead = False
-    for at, message in enumerate(said):
-        later = [each.revision for rest in said[at + 1 :] for each in rest.changes]
+    for at, message in enumerate(messages):
+        later = [each.revision for rest in messages[at + 1 :] for each in rest.changes]
         ahead = ahead or any(revision <= message.revision for revision in later)
-    return findings(mark_ahead=ahead, one_message=len(said) < 3)
+    return findings(mark_ahead=ahead, one_message=len(messages) < 3)
 
 
 def _user(world: World) -> tuple[ModelChecks, Bookmark]:
@@ -114,9 +114,10 @@ def a_watch_goes_on_through_failovers_and_restarts(world: World) -> Findings:
         world.until(lambda: world.leader() and world.leads(leader(world)))
         world.restart(victim)
     world.until(lambda: _has_all(model, bookmark))
-    assert bookmark.told is not None
+    assert bookmark.subscription is not None
     return findings(
-        never_interrupted=bookmark.resumes == 0, not_all_came=bookmark.told.events != written
+        never_interrupted=bookmark.resumes == 0,
+        not_all_came=bookmark.subscription.events != written,
     )
 
 
@@ -133,10 +134,10 @@ def a_revision_in_parts_arrives_whole(world: World) -> Findings:
             world.front.reset("c", name)
         answered(world, "A", DeleteRange(keys[0], None))
     world.until(lambda: _has_all(model, bookmark))
-    assert bookmark.told is not None
+    assert bookmark.subscription is not None
     return findings(
         never_interrupted=bookmark.resumes == 0,
-        not_all_came=bookmark.told.events != 12 * len(keys),
+        not_all_came=bookmark.subscription.events != 12 * len(keys),
     )
 
 
@@ -155,8 +156,8 @@ def watch_skips_on_slow_consumer() -> Patch:
     return replaced(Watcher, "fall_behind", goes_on)
 
 
-@mutant(a_mark_of_progress_promises_what_was_handed_out, "mark-ahead")
-def progress_mark_ahead_of_delivery() -> Patch:
+@mutant(a_progress_notification_covers_only_delivered_events, "mark-ahead")
+def progress_notification_ahead_of_delivery() -> Patch:
     """Bug: a watch's progress notification covers events that have not been delivered yet."""
     message = Watcher._message  # noqa: SLF001 - the bug is injected here
 

@@ -32,10 +32,10 @@ class Wrong(SequentialStore):
 
     def __init__(self):
         super().__init__()
-        self._chance = Random(7)
+        self._rng = Random(7)
 
     def perform(self, call):
-        if call.f != "log" and self._chance.random() < OFTEN:
+        if call.f != "log" and self._rng.random() < OFTEN:
             return self.wrong(call)
         return super().perform(call)
 

@@ -27,10 +27,10 @@ class Wrong(LockStore):
 
     def __init__(self):
         super().__init__()
-        self._chance = Random(7)
+        self._rng = Random(7)
 
     def errs(self):
-        return self._chance.random() < OFTEN
+        return self._rng.random() < OFTEN
 
 
 class TwoHolders(Wrong):

@@ -72,7 +72,7 @@ class Sample:
 
     def write(self) -> RunDirectory:
         directory = RunDirectory(self.path)
-        self._clock, self._chance, self._store = Clock(), Random(self.seed), Store()
+        self._clock, self._rng, self._store = Clock(), Random(self.seed), Store()
         recorder = Recorder(now_ns=self._clock)
         self._operate(recorder)
         with directory.history.open("w") as file:  # at once: 100,000 lines are wanted too
@@ -89,7 +89,7 @@ class Sample:
     def _operate(self, recorder: Recorder) -> None:
         pause = int(self.seconds * 1e9) * self.clients // max(1, self.operations)
         turns = [
-            (BEGIN + self._chance.randrange(pause), client, recorder.process(), None)
+            (BEGIN + self._rng.randrange(pause), client, recorder.process(), None)
             for client in range(self.clients)
         ]
         heapq.heapify(turns)
@@ -99,7 +99,7 @@ class Sample:
             now = self._clock.now
             if call is not None:
                 process = self._complete(recorder, process, call)
-                wait = int(pause * self._chance.uniform(0.05, 0.8))
+                wait = int(pause * self._rng.uniform(0.05, 0.8))
                 heapq.heappush(turns, (now + wait, client, process, None))
             elif asked < self.operations:
                 asked += 1
@@ -107,15 +107,15 @@ class Sample:
                 heapq.heappush(turns, (now + took, client, process, call))
 
     def _invoke(self, recorder, process, node, number):
-        f = self._chance.choice(("get", "get", "put", "cas"))
-        key = f"k{self._chance.randrange(4)}"
+        f = self._rng.choice(("get", "get", "put", "cas"))
+        key = f"k{self._rng.randrange(4)}"
         argument = None if f == "get" else {"value": str(number)}
         if f == "cas":
             argument["expect"] = self._store.expectation(key)
         recorder.record(process, "invoke", f, key=key, value=argument, node=node)
-        lost = self._chance.random() < self.unknown
-        slow = self._chance.expovariate(1 / 30) if self._chance.random() < 0.03 else 0.0
-        took = int((self._chance.lognormvariate(1.2, 0.5) + slow) * MS)
+        lost = self._rng.random() < self.unknown
+        slow = self._rng.expovariate(1 / 30) if self._rng.random() < 0.03 else 0.0
+        took = int((self._rng.lognormvariate(1.2, 0.5) + slow) * MS)
         return (f, key, argument, node, lost), UNKNOWN_AFTER if lost else took
 
     def _complete(self, recorder, process, call) -> int:
@@ -123,7 +123,7 @@ class Sample:
         if lost:
             recorder.record(process, "info", f, key=key, node=node, error="deadline exceeded")
             return recorder.process()
-        if f != "get" and self._chance.random() < 0.02:
+        if f != "get" and self._rng.random() < 0.02:
             recorder.record(process, "fail", f, key=key, node=node, error="no quorum")
             return process
         written = len(self._store.keys.get(key, ()))
@@ -147,7 +147,7 @@ class Sample:
         for number in range(self.faults):
             name, victim = FAULTS[number % len(FAULTS)], f"n{number % 3 + 1}"
             at = BEGIN + span * (number + 1) // (self.faults + 2)
-            stop = at + int(span / (self.faults + 1) * self._chance.uniform(0.5, 1.6))
+            stop = at + int(span / (self.faults + 1) * self._rng.uniform(0.5, 1.6))
             more = {"stroke": number, "nodes": (victim,), "detail": f"{victim} alone"}
             marks.append((at, "strike", name, more))
             marks.append((min(stop, end - MS), "heal", name, {"stroke": number}))

@@ -104,7 +104,7 @@ class ConcurrentClients:
         self.recorder = Recorder(now_ns=lambda: next(ticks))
         self.store = store or SequentialStore()
         self.workload, self._lost = workload, lost
-        self._chance = Random(seed)
+        self._rng = Random(seed)
         self._late = []
         self._clients = clients or workload.clients
 
@@ -117,7 +117,7 @@ class ConcurrentClients:
         ]
         asked = 0
         while asked < calls:
-            client = self._chance.choice(clients)
+            client = self._rng.choice(clients)
             if client.call is None:
                 asked += client.ask()
             elif client.answer is None:
@@ -133,10 +133,10 @@ class ConcurrentClients:
 
     def _decide(self, client):
         """Execute the call now, or lose its request or answer, or execute it much later."""
-        if client.call.f in READS or self._chance.random() >= self._lost:
+        if client.call.f in READS or self._rng.random() >= self._lost:
             client.answer = self.store.perform(client.call)
             return
-        fate = self._chance.choice(("failed", "never", "done", "late"))
+        fate = self._rng.choice(("failed", "never", "done", "late"))
         if fate == "done":
             self.store.perform(client.call)
         if fate == "late":
@@ -144,8 +144,8 @@ class ConcurrentClients:
         client.answer = Answer("fail" if fate == "failed" else "info", error=f"lost: {fate}")
 
     def _come_late(self):
-        if self._late and self._chance.random() < 0.01:
-            self.store.perform(self._late.pop(self._chance.randrange(len(self._late))))
+        if self._late and self._rng.random() < 0.01:
+            self.store.perform(self._late.pop(self._rng.randrange(len(self._late))))
 
     def _alone(self, script):
         client = Client(script, self.recorder)

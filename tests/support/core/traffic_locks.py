@@ -44,7 +44,7 @@ class LockTraffic:
 
     def acquire(self):
         random, choice = self.random, self.random.choice
-        places = self.model.places if self.model else []
+        places = self.model.lock_requests if self.model else []
         if places and random.random() < 0.12:
             return choice(places).request
         mode = choice(MODES)
@@ -69,7 +69,7 @@ class LockTraffic:
 
     def entangled(self, names):
         """Let a holder request a lock of another owner, which may cause a deadlock."""
-        places = self.model.places
+        places = self.model.lock_requests
         owner = self.random.choice(places).request.owner
         mine = {name for place in places if place.request.owner == owner for name in place.names}
         held = {name for place in places if place.tokens for name in place.request.names}
@@ -78,19 +78,19 @@ class LockTraffic:
 
     def acquisition_key(self, known=0.9):
         """Return the key of an acquisition, often of an existing one."""
-        places = self.model.places if self.model else []
+        places = self.model.lock_requests if self.model else []
         if places and self.random.random() < known:
             return self.random.choice(places).request.key
         return b"q%d" % self.random.randrange(200)
 
     def place_number(self):
-        places = self.model.places if self.model else []
+        places = self.model.lock_requests if self.model else []
         if places and self.random.random() < 0.8:
             return self.random.choice(places).number
         return self.random.randint(1, 50)
 
     def place_lease(self):
-        places = self.model.places if self.model else []
+        places = self.model.lock_requests if self.model else []
         return (self.random.choice(places).lease_id or None) if places else None
 
     def lock_mutation(self):
@@ -126,7 +126,7 @@ class LockTraffic:
 
     def fence(self):
         """Return a fence, often a valid one."""
-        places = self.model.places if self.model else []
+        places = self.model.lock_requests if self.model else []
         held = [place for place in places if place.tokens and not place.is_turn]
         if held and self.random.random() < 0.95:
             place = self.random.choice(held)
@@ -135,6 +135,6 @@ class LockTraffic:
 
     def fences(self):
         """Return no fences, or some of different locks."""
-        held = self.model and any(place.tokens for place in self.model.places)
+        held = self.model and any(place.tokens for place in self.model.lock_requests)
         count = self.random.choice([0, 0, 0, 0, 1, 1, 2, 3] if held else [0] * 15 + [1])
         return tuple({fence.lock: fence for fence in (self.fence() for _ in range(count))}.values())

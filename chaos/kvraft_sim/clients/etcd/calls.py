@@ -87,8 +87,8 @@ class Route(NamedTuple):
 class EtcdClient:
     """One process. Like most of etcd's clients, it does not repeat a write."""
 
-    def __init__(self, name: str, network: Grpc, chance: RandomStream) -> None:
-        self.name, self.chance, self._network = name, chance, network
+    def __init__(self, name: str, network: Grpc, rng: RandomStream) -> None:
+        self.name, self.rng, self._network = name, rng, network
         scheduler = network.scheduler
         self.loop = SimulatedLoop(lambda: scheduler.now, scheduler.after, self._report)
         self._channels = {node: network.dial(name, node, self.loop) for node in network.nodes}
@@ -110,7 +110,7 @@ class EtcdClient:
 
     def route(self, timeout: float | None = None) -> Route:
         nodes = list(self._network.nodes)
-        return Route(self.chance.pick(nodes), timeout, self.chance.happens(0.2))
+        return Route(self.rng.pick(nodes), timeout, self.rng.happens(0.2))
 
     def open(self, method: str, route: Route, request: Any = None) -> SimulatedCall:
         """Start a call of a method such as "KV/Put". Without a request, the caller streams them."""

@@ -125,17 +125,17 @@ def parts_of(request: Any) -> Iterator[Any]:
         yield request
 
 
-def add_options(request: RangeRequest, chance: RandomStream, present: int) -> None:
+def add_options(request: RangeRequest, rng: RandomStream, present: int) -> None:
     """Set random options, such as a limit or a sort order, on a range request. These options affect
     only the response, so the state machine's commands do not contain them.
     """
-    request.limit = chance.pick((0, 0, 0, 1, 2, 5))
-    request.keys_only, request.count_only = chance.happens(0.15), chance.happens(0.08)
-    if chance.happens(0.3):
-        request.sort_target = chance.pick(tuple(_SORTED_BY))
-        request.sort_order = chance.pick((request.NONE, request.ASCEND, request.DESCEND))
-    if chance.happens(0.15):
-        setattr(request, chance.pick(_FILTERS), max(1, present - chance.below(30)))
+    request.limit = rng.pick((0, 0, 0, 1, 2, 5))
+    request.keys_only, request.count_only = rng.happens(0.15), rng.happens(0.08)
+    if rng.happens(0.3):
+        request.sort_target = rng.pick(tuple(_SORTED_BY))
+        request.sort_order = rng.pick((request.NONE, request.ASCEND, request.DESCEND))
+    if rng.happens(0.15):
+        setattr(request, rng.pick(_FILTERS), max(1, present - rng.below(30)))
 
 
 # -- Responses, whose headers have only the revision

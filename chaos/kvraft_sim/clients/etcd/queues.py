@@ -97,10 +97,14 @@ class Queue:
         if (response := await self._call(session, "Election/Campaign", route, request)) is None:
             return False
         leader = response.leader
-        told = LeaderKey(name=NAME, key=key_of(session), rev=leader.rev, lease=session.lease_id)
+        leader_key = LeaderKey(
+            name=NAME, key=key_of(session), rev=leader.rev, lease=session.lease_id
+        )
         firsts = map(self._first, self._since(asked))
-        has_led = any((it.key, it.create_revision) == (told.key, told.rev) for it in firsts)
-        if leader != told or not has_led:
+        has_led = any(
+            (it.key, it.create_revision) == (leader_key.key, leader_key.rev) for it in firsts
+        )
+        if leader != leader_key or not has_led:
             self._report("lock-out-of-turn", response)
             return False
         self._hold(session, leader)

@@ -86,7 +86,7 @@ class WatchClient:
             assert isinstance(response, Failed), "a node never ends a watch stream without an error"
             self._checks.check_temporary("a watch stream", response)
             self._stream, self._creating, self._created = None, deque(), {}
-            await asyncio.sleep(client.chance.spread(*RECONNECT_S))
+            await asyncio.sleep(client.rng.spread(*RECONNECT_S))
 
     def _send(self, request: WatchRequest) -> None:
         if self._stream is not None and not self._stream.is_over:

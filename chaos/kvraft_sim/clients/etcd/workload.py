@@ -75,16 +75,16 @@ class EtcdClients(Clients):
 
     def __init__(self, world: World, seed: int, horizon: float) -> None:
         super().__init__(world, seed, horizon, () if seed % NATIVE_EVERY else CLIENTS[:1])
-        chance, model = RandomStream(seed, "etcd clients"), self.model.model
-        world.shared.load.fraction = chance.pick(LOADS)
+        rng, model = RandomStream(seed, "etcd clients"), self.model.model
+        world.shared.load.fraction = rng.pick(LOADS)
         self._network = Grpc(
             world.scheduler, world.front, world.nodes, etcd=EtcdServices, limits=LIMITS
         )
         world.front.stop_services = self._network.stop_services
         self._checks = EtcdChecks(world.shared, model, self.watch)
         self._queue = Queue(self._checks, world.shared.applied_log)
-        self._commands = EtcdCommands(chance, model, KEYS, self._records.numbers.next, LEASE_IDS)
-        self._pause = chance.pick(PAUSES)
+        self._commands = EtcdCommands(rng, model, KEYS, self._records.numbers.next, LEASE_IDS)
+        self._pause = rng.pick(PAUSES)
         self._programs: dict[str, _Program] = {}
 
     @property
@@ -162,33 +162,33 @@ class _Program:
         commands: EtcdCommands,
         pause: float,
     ) -> None:
-        self.client, self._chance = client, client.chance
+        self.client, self._rng = client, client.rng
         self._checks, self._queue, self._commands = checks, queue, commands
         self.is_stopped = False
         self.watching = WatchClient(client, checks)
-        self._kinds = self._chance.mix(MIX)
+        self._kinds = self._rng.mix(MIX)
         client.begin(self.watching.run())
         self._create_watch()
         client.begin(self._repeat(pause, self._send_burst))
         client.begin(self._repeat(0.6, self._change_watches))
-        for _ in range(self._chance.pick((1, 1, 2))):
+        for _ in range(self._rng.pick((1, 1, 2))):
             client.begin(self._contend())
-        if self._chance.happens(0.5):
+        if self._rng.happens(0.5):
             client.begin(self._observe())
 
     async def _repeat(self, pause: float, step: Callable[[], None]) -> None:
         while not self.is_stopped:
             step()
-            await asyncio.sleep(self._chance.waiting_time(pause))
+            await asyncio.sleep(self._rng.waiting_time(pause))
 
     def _route(self, *, patient: float = 0.1, impatient: float = 0.03) -> Route:
         """Choose the node and timeout for a call. `patient` is the probability that the call has no
         deadline, and `impatient` is the probability that the client cancels it.
         """
-        chance = self._chance
-        route = self.client.route(None if chance.happens(patient) else chance.between(*TIMEOUT))
-        if chance.happens(impatient):
-            return route._replace(cancel_after=chance.spread(0.001, 1.0))
+        rng = self._rng
+        route = self.client.route(None if rng.happens(patient) else rng.between(*TIMEOUT))
+        if rng.happens(impatient):
+            return route._replace(cancel_after=rng.spread(0.001, 1.0))
         return route
 
     # -- Reads and writes
@@ -196,12 +196,12 @@ class _Program:
     def _send_burst(self) -> None:
         """Send requests without waiting for earlier ones, so that they pile up during a fault."""
         client, checks, commands, route = self.client, self._checks, self._commands, self._route()
-        for _ in range(self._chance.pick((1, 1, 1, 4))):
-            match self._chance.pick(self._kinds):
+        for _ in range(self._rng.pick((1, 1, 1, 4))):
+            match self._rng.pick(self._kinds):
                 case "stream":
                     query = commands.range()
                     request = request_of(query)
-                    request.limit = self._chance.pick((0, 0, 5))
+                    request.limit = self._rng.pick((0, 0, 5))
                     client.begin(checks.stream_range(client, route, query, request))
                 case "lease":
                     client.begin(checks.describe_lease(client, route, commands.etcd_lease()))
@@ -215,17 +215,17 @@ class _Program:
         command = self._commands.mutation()
         if isinstance(command, EtcdLeaseGrant):  # etcd's API has whole seconds, and at least two
             return replace(command, ttl_ms=max(2, -(-command.ttl_ms // 1000)) * 1000)
-        if isinstance(command, LeaseRevoke) and self._chance.happens(0.7):
-            return LeaseRevoke(self._chance.pick(LEASE_IDS))  # spare most of the sessions
+        if isinstance(command, LeaseRevoke) and self._rng.happens(0.7):
+            return LeaseRevoke(self._rng.pick(LEASE_IDS))  # spare most of the sessions
         return command
 
     def _request(self, command: Mutation | EtcdRange) -> Any:
-        request, is_serializable = request_of(command), self._chance.happens(0.25)
+        request, is_serializable = request_of(command), self._rng.happens(0.25)
         for part in parts_of(request):
             if isinstance(part, RangeRequest):
                 part.serializable = is_serializable
-                if self._chance.happens(0.7):
-                    add_options(part, self._chance, self._checks.model.revision)
+                if self._rng.happens(0.7):
+                    add_options(part, self._rng, self._checks.model.revision)
         return request
 
     # -- Watches
@@ -233,55 +233,55 @@ class _Program:
     def _change_watches(self) -> None:
         watching = self.watching
         change = self._create_watch if len(watching.watches) < WATCHES else watching.cancel_oldest
-        self._chance.pick((*(change, watching.request_progress) * 3, watching.reconnect))()
+        self._rng.pick((*(change, watching.request_progress) * 3, watching.reconnect))()
 
     def _create_watch(self) -> None:
         """Watch keys from now on, or from a revision that may be compacted or in the future."""
-        chance, query = self._chance, self._commands.range()
+        rng, query = self._rng, self._commands.range()
         if len(set(bounds(query.key, query.range_end))) == 1:
             return  # a node refuses to watch an empty range
-        start = query.revision and max(1, query.revision + chance.pick((0, 0, -15, 5)))
+        start = query.revision and max(1, query.revision + rng.pick((0, 0, -15, 5)))
         request = WatchCreateRequest(key=query.key, range_end=query.range_end, start_revision=start)
-        request.prev_kv, request.fragment = chance.happens(0.5), chance.happens(0.5)
-        request.progress_notify = chance.happens(0.4)
-        if chance.happens(0.2):
-            request.filters.append(chance.pick((request.NOPUT, request.NODELETE)))
+        request.prev_kv, request.fragment = rng.happens(0.5), rng.happens(0.5)
+        request.progress_notify = rng.happens(0.4)
+        if rng.happens(0.2):
+            request.filters.append(rng.pick((request.NOPUT, request.NODELETE)))
         self.watching.create(request)
 
     # -- The lock
 
     async def _contend(self) -> None:
-        client, checks, chance = self.client, self._checks, self._chance
+        client, checks, rng = self.client, self._checks, self._rng
         while not self.is_stopped:
-            grant = EtcdLeaseGrant(1000 * chance.pick(SESSION_TTLS_S))
+            grant = EtcdLeaseGrant(1000 * rng.pick(SESSION_TTLS_S))
             if not isinstance(lease := await checks.run(client, self._route(), grant), Failed):
                 session = Session(client, checks, lease.ID, lease.TTL)
                 while not (self.is_stopped or session.is_over):
                     await self._take_turn(session)
                 session.is_over = True
-                if chance.happens(0.8):
+                if rng.happens(0.8):
                     await checks.run(client, self._route(), LeaseRevoke(lease.ID))
-            await asyncio.sleep(chance.spread(0.1, 1.0))
+            await asyncio.sleep(rng.spread(0.1, 1.0))
 
     async def _take_turn(self, session: Session) -> None:
         """Wait for the lock, hold it, and release it. If the wait fails, the client's next attempt
         can reuse the session's lease.
         """
-        queue, chance, value = self._queue, self._chance, self._commands.value
-        route, campaigns = self._route(patient=0.6, impatient=0.2), chance.happens(0.4)
+        queue, rng, value = self._queue, self._rng, self._commands.value
+        route, campaigns = self._route(patient=0.6, impatient=0.2), rng.happens(0.4)
         waiting = (
             queue.campaign(session, route, value()) if campaigns else queue.lock(session, route)
         )
         if await waiting:
-            await asyncio.sleep(chance.spread(0.02, 1.0))
-            if campaigns and chance.happens(0.5):
+            await asyncio.sleep(rng.spread(0.02, 1.0))
+            if campaigns and rng.happens(0.5):
                 await queue.proclaim(session, self._route(), value())
             # After an unknown outcome, the release could still delete a later key of this lease.
             if not await queue.release(session, self._route(), resigns=campaigns):
                 session.is_over = True
-        await asyncio.sleep(chance.spread(0.005, 0.8))
+        await asyncio.sleep(rng.spread(0.005, 0.8))
 
     async def _observe(self) -> None:
         while not self.is_stopped:
-            await self._queue.observe(self.client, self.client.route(self._chance.between(2, 8)))
-            await asyncio.sleep(self._chance.spread(0.1, 1.0))
+            await self._queue.observe(self.client, self.client.route(self._rng.between(2, 8)))
+            await asyncio.sleep(self._rng.spread(0.1, 1.0))

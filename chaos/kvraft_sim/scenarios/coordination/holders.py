@@ -25,7 +25,7 @@ _MODES: tuple[dict[str, Any], ...] = (
 
 def times(process: Process) -> dict[str, Any]:
     """Return a random `ttl` and `wait`."""
-    return {"ttl": process.chance.pick(TTLS_S), "wait": process.chance.pick(WAITS_S)}
+    return {"ttl": process.rng.pick(TTLS_S), "wait": process.rng.pick(WAITS_S)}
 
 
 def check_lock(process: Process, lock: AsyncLock) -> None:
@@ -39,13 +39,13 @@ def check_lock(process: Process, lock: AsyncLock) -> None:
 async def _hold(process: Process, check: Callable[[], None]) -> None:
     check()
     process.disturb(0.06)
-    await asyncio.sleep(process.chance.spread(0.01, 0.6))
+    await asyncio.sleep(process.rng.spread(0.01, 0.6))
     check()
 
 
 async def lock(process: Process, **options: Any) -> None:
     """Hold a lock of a random mode, and write with its fence."""
-    options |= process.chance.pick(_MODES) | times(process)
+    options |= process.rng.pick(_MODES) | times(process)
     process.disturb(0.02, within_s=0.03)
     async with process.kv.lock(**options) as held:
         await _hold(process, lambda: check_lock(process, held))
@@ -57,7 +57,7 @@ async def lock(process: Process, **options: Any) -> None:
 async def lease(process: Process) -> None:
     """Attach a key and a lock to a lease."""
     key = b"leased/" + process.unique()
-    async with process.kv.lease(ttl=process.chance.pick(TTLS_S)) as held:
+    async with process.kv.lease(ttl=process.rng.pick(TTLS_S)) as held:
         lost = held.lost
 
         def check() -> None:
@@ -85,7 +85,7 @@ async def election(process: Process) -> None:
         is_true = not candidate.is_leader or _token(stored) == candidate.lock.token
         process.require(is_true, "wrong-leader", f"{name} leads, but the store has {stored!r}")
 
-    for _ in range(process.chance.integer(1, 2)):
+    for _ in range(process.rng.integer(1, 2)):
         async with candidate:
             await _hold(process, check)
 

@@ -27,12 +27,12 @@ class JobFailedError(Exception):
 
 async def once(process: Process) -> None:
     """Enter the job of this or the previous period, sometimes twice, as a retry loop does."""
-    chance = process.chance
-    retry, period = chance.happens(0.5), int(process.world.now / PERIOD_S) - chance.below(2)
+    rng = process.rng
+    retry, period = rng.happens(0.5), int(process.world.now / PERIOD_S) - rng.below(2)
     name = "repeatable" if retry else "unique"
-    options = times(process) | {"cancel_on_loss": chance.happens(0.3)}
+    options = times(process) | {"cancel_on_loss": rng.happens(0.3)}
     job = process.kv.once(name, key=str(period), retry=retry, **options)
-    for _ in range(chance.integer(1, 2)):
+    for _ in range(rng.integer(1, 2)):
         with suppress(JobFailedError, Unavailable, LockTimeout):
             await _enter(process, job, retry=retry)
 
@@ -83,8 +83,8 @@ async def _work(process: Process, job: AsyncOnce, *, retry: bool) -> None:
     process.require(is_due and (retry or starts[job.marker] == 1), "job-not-due", detail)
     check_lock(process, job.lock)
     process.disturb(0.1)
-    await asyncio.sleep(process.chance.spread(0.01, 0.2))
-    if process.chance.happens(0.2):
+    await asyncio.sleep(process.rng.spread(0.01, 0.2))
+    if process.rng.happens(0.2):
         raise JobFailedError
 
 

@@ -68,10 +68,8 @@ class TransferClients(Clients):
 
     def _start(self, name: str) -> None:
         self._lives += 1
-        chance = RandomStream(self._seed, f"{TRANSFERS} {name} {self._lives}")
-        process = Process(
-            name, self._world, self._network, chance, self._shared, token=TELLER_TOKEN
-        )
+        rng = RandomStream(self._seed, f"{TRANSFERS} {name} {self._lives}")
+        process = Process(name, self._world, self._network, rng, self._shared, token=TELLER_TOKEN)
         tasks = [process.begin(partial(self._run, process)) for _ in range(TASKS)]
         self._processes[name] = process, tasks
 
@@ -83,7 +81,7 @@ class TransferClients(Clients):
                 except AccessDenied as error:
                     self._world.invariants.report("transfer-denied", str(error))
                 process.world.shared.count("transfers")
-            await asyncio.sleep(process.chance.between(0.0, 0.1))
+            await asyncio.sleep(process.rng.between(0.0, 0.1))
 
     def crash(self, name: str, seconds: float) -> None:
         """Kill a process, and start a new one after `seconds`."""

@@ -59,9 +59,9 @@ class MemberNemesis(Nemesis):
         """All machines, including non-members. A separate copy is needed because the final checks
         remove the non-members from the simulated cluster.
         """
-        self._chance = RandomStream(seed, "operator")
-        self._pause_s = self._chance.pick((0.15, 0.5, 1.2))
-        self._size = self._chance.pick((1, 3, 3, 5, 5, MACHINES))
+        self._rng = RandomStream(seed, "operator")
+        self._pause_s = self._rng.pick((0.15, 0.5, 1.2))
+        self._size = self._rng.pick((1, 3, 3, 5, 5, MACHINES))
         """Target cluster size. Up to this size the operator mostly adds members, and above it the
         operator mostly removes members.
         """
@@ -75,7 +75,7 @@ class MemberNemesis(Nemesis):
     def schedule(self, plan: Sequence[PlannedFault]) -> None:
         """Schedule the faults, and start the simulated operator."""
         super().schedule(plan)
-        self._shares = {step: self._chance.pick(SHARES) for step in self._steps()}
+        self._shares = {step: self._rng.pick(SHARES) for step in self._steps()}
         self._shares[self._add] = 1
         self.availability.poll()
         self._promotions.poll()
@@ -97,8 +97,8 @@ class MemberNemesis(Nemesis):
             return
         used = sorted(self._cluster.in_use)
         others = [name for name in self._world.names if name not in used]
-        aimed = self._chance.sample(used, len(used)) + others
-        if (leader := self._world.leader()) and self._chance.happens(0.3):
+        aimed = self._rng.sample(used, len(used)) + others
+        if (leader := self._world.leader()) and self._rng.happens(0.3):
             aimed.sort(key=lambda name: name != leader)
         names = iter(aimed)
         nodes = tuple(next(names) if each in self._world.nodes else each for each in fault.nodes)
@@ -164,7 +164,7 @@ class MemberNemesis(Nemesis):
         others = sorted(self._cluster.voters - {node.name})
         given = node.addresses.peers
         if others and not any(given.get(it) == self._world[it].addresses.own for it in others):
-            member = self._world[self._chance.pick(others)]
+            member = self._world[self._rng.pick(others)]
             node.addresses = replace(node.addresses, join=member.addresses.own)
 
     # -- the operator
@@ -172,8 +172,8 @@ class MemberNemesis(Nemesis):
         if self._is_over:
             return
         weights = {step: weight * self._shares[step] for step, weight in self._steps().items()}
-        self._chance.pick([step for step, weight in weights.items() for _ in range(weight)])()
-        self._after(self._chance.waiting_time(self._pause_s), self._operate)
+        self._rng.pick([step for step, weight in weights.items() for _ in range(weight)])()
+        self._after(self._rng.waiting_time(self._pause_s), self._operate)
 
     def _steps(self) -> dict[Callable[[], None], int]:
         """Return the steps that the operator can take, with their relative frequencies."""
@@ -188,9 +188,9 @@ class MemberNemesis(Nemesis):
 
     def _anybody(self) -> str:
         leader = self._world.leader()
-        if leader is not None and self._chance.happens(0.5):
+        if leader is not None and self._rng.happens(0.5):
             return leader
-        return self._chance.pick(self._cluster.members)
+        return self._rng.pick(self._cluster.members)
 
     def _is_settled(self) -> bool:
         """Return whether every voter has an intact disk and listens at the address that the Raft
@@ -204,32 +204,32 @@ class MemberNemesis(Nemesis):
         """Add one or two members, on machines that have an empty disk or old data. The new nodes
         may start late or never.
         """
-        cluster, chance = self._cluster, self._chance
-        names = chance.sample(cluster.free, min(len(cluster.free), chance.pick((1, 1, 2))))
+        cluster, rng = self._cluster, self._rng
+        names = rng.sample(cluster.free, min(len(cluster.free), rng.pick((1, 1, 2))))
         for name in names:
             node = self._world[name]
-            if node.process is None or chance.happens(0.3):
+            if node.process is None or rng.happens(0.3):
                 self._join(name)
-                self._after(chance.pick((0.0, 0.0, 0.0, 1.0, 8.0)), partial(self._start, node))
+                self._after(rng.pick((0.0, 0.0, 0.0, 1.0, 8.0)), partial(self._start, node))
         if names:
             cluster.add(self._anybody(), *names)
 
     def _join(self, name: str) -> None:
         """Prepare a new machine, which sometimes has a full disk."""
         others = sorted(self._cluster.voters - {name})
-        self._cluster.join(name, self._chance.pick(others))
+        self._cluster.join(name, self._rng.pick(others))
         self._world[name].refusal = None
-        if self._chance.happens(0.2):
+        if self._rng.happens(0.2):
             self._fill(name)
 
     def _fill_a_learner(self) -> None:
         if learners := sorted({*self._cluster.members} - self._cluster.voters):
-            self._fill(self._chance.pick(learners))
+            self._fill(self._rng.pick(learners))
 
     def _fill(self, name: str) -> None:
         if self._is_over:
             return
-        seconds, left = self._chance.between(1.0, 6.0), self._chance.pick(FREE_BYTES)
+        seconds, left = self._rng.between(1.0, 6.0), self._rng.pick(FREE_BYTES)
         self._world.shared.trace(f"{name} has {left} bytes free for {seconds:.1f} s")
         self._disk_full(PlannedFault(0.0, "disk_full", (name,), seconds, left))
         self._promotions.note()
@@ -238,7 +238,7 @@ class MemberNemesis(Nemesis):
         """Request the removal of a random member. While a replacement is in progress, remove only a
         learner, whose removal may cancel the replacement.
         """
-        name = self._chance.pick((*self._cluster.members, self._anybody()))
+        name = self._rng.pick((*self._cluster.members, self._anybody()))
         is_replacing = self._cluster.listed.replacements
         if self._is_settled() and not (is_replacing and name in self._cluster.voters):
             outcomes = self._cluster.remove(self._anybody(), name)
@@ -246,7 +246,7 @@ class MemberNemesis(Nemesis):
 
     def _move(self) -> None:
         """Restart a member at a new address, without reconfiguring the other nodes."""
-        node = self._world[self._chance.pick(self._cluster.members)]
+        node = self._world[self._rng.pick(self._cluster.members)]
         if self._is_settled() and self._is_quiet():
             self._relocate(node)
             self._point_to_a_member(node)
@@ -255,9 +255,9 @@ class MemberNemesis(Nemesis):
         """Occasionally restart all members at new addresses, and update their `--peers` and
         `--join` options to match.
         """
-        world, chance = self._world, self._chance
+        world, rng = self._world, self._rng
         leader = world.leader()
-        if leader is None or not self._is_settled() or chance.happens(0.6):
+        if leader is None or not self._is_settled() or rng.happens(0.6):
             return
         if leader not in self._cluster.members or not self._is_quiet():
             # This leader was removed from the cluster while it was partitioned, or the new machine
@@ -280,7 +280,7 @@ class MemberNemesis(Nemesis):
         self._world.shared.count("moves")
         self._crash(node, power=False)
         node.addresses = replace(node.addresses, own=self._cluster.new_address(node.name))
-        self._after(self._chance.between(0.01, 1.0), partial(self._start, node))
+        self._after(self._rng.between(0.01, 1.0), partial(self._start, node))
 
     def heal_everything(self) -> None:
         """Remove all faults. Machines that are not in use stay off."""

@@ -48,17 +48,17 @@ class OldMachineNemesis(MemberNemesis):
 
     def _copy(self) -> None:
         """Move a member to a new machine. The copy is sometimes taken while the node still runs."""
-        node = self._world[self._chance.pick(self._cluster.members)]
+        node = self._world[self._rng.pick(self._cluster.members)]
         if not self._may_move():
             return
-        if self._chance.happens(0.3):
+        if self._rng.happens(0.3):
             early = node.disk.copy_files()
-            self._after(self._chance.between(0.1, 1.5), partial(self._move_to, node, early))
+            self._after(self._rng.between(0.1, 1.5), partial(self._move_to, node, early))
         else:
             self._move_to(node, None)
 
     def _move_to(self, node: SimulatedNode, early: SimulatedDisk | None) -> None:
-        cluster, chance, count = self._cluster, self._chance, self._world.shared.count
+        cluster, rng, count = self._cluster, self._rng, self._world.shared.count
         recorded = cluster.disks.get(node.name)
         if not self._may_move() or node.disk_lost or recorded not in disk_ids(early or node.disk):
             return
@@ -66,23 +66,21 @@ class OldMachineNemesis(MemberNemesis):
         if early and is_alone:
             return
         others = [self._world[name] for name in sorted(cluster.voters - {node.name})]
-        if others and chance.happens(0.3):
-            self._kill(
-                PlannedFault(0.0, "kill", (chance.pick(others).name,), chance.between(0.5, 4.0))
-            )
+        if others and rng.happens(0.3):
+            self._kill(PlannedFault(0.0, "kill", (rng.pick(others).name,), rng.between(0.5, 4.0)))
         self._crash(node, power=False)
         old = self._world.leave_behind(node.name, early or node.disk.copy_files())
         node.disk.capacity_bytes, node.wiped = UNLIMITED_BYTES, True
         node.addresses = replace(node.addresses, own=cluster.new_address(node.name))
         self._world.shared.trace(f"{node.name} is copied from {old.machine}, stale: {bool(early)}")
         self._point_to_a_member(node)
-        self._after(chance.between(0.01, 1.0), partial(self._start, node))
+        self._after(rng.between(0.01, 1.0), partial(self._start, node))
         count("directories_copied")
         if early:
             count("stale_copies")
         if any(each.process is None for each in others):
             count("copies_while_a_voter_is_down")
-        if is_alone or (not early and chance.happens(0.15)):
+        if is_alone or (not early and rng.happens(0.15)):
             self._empty(old)
             self._confirm(node, node.disk)
         else:
@@ -100,7 +98,7 @@ class OldMachineNemesis(MemberNemesis):
 
     # -- old machines
     def _join(self, name: str) -> None:
-        if self._chance.happens(0.4):
+        if self._rng.happens(0.4):
             self._retire(self._world[name])
         super()._join(name)
 
@@ -110,17 +108,17 @@ class OldMachineNemesis(MemberNemesis):
         """
         has_room = always or len(self._world.old_machines) < OLD_MACHINES
         if has_room and disk_ids(node.disk) and node.name in self._cluster.former_members:
-            is_told = node.is_removed
+            is_informed = node.is_removed
             old = self._world.leave_behind(node.name, SimulatedDisk())
             node.addresses = replace(node.addresses, own=self._cluster.new_address(node.name))
             self._cluster.in_use.discard(node.name)
-            if is_told:  # the node would refuse to start on its directory
+            if is_informed:  # the node would refuse to start on its directory
                 self._empty(old)
             else:
                 self._keep(old, "removed_members_revived")
 
     def _keep(self, old: SimulatedNode, counter: str) -> None:
-        if self._chance.happens(0.3):
+        if self._rng.happens(0.3):
             self._empty(old)
         else:
             self._may_revive(old, counter)
@@ -140,18 +138,18 @@ class OldMachineNemesis(MemberNemesis):
         old.disk.capacity_bytes = UNLIMITED_BYTES
         self._revivable[old] = counter
         self._world.shared.trace(f"{old.machine} may boot again: {counter}")
-        if self._chance.happens(0.3):
-            self._after(self._chance.between(0.5, 3.0), self._power_cut)
-        elif self._chance.happens(0.5):
-            self._after(self._chance.between(0.0, 3.0), partial(self._revive, old))
+        if self._rng.happens(0.3):
+            self._after(self._rng.between(0.5, 3.0), self._power_cut)
+        elif self._rng.happens(0.5):
+            self._after(self._rng.between(0.0, 3.0), partial(self._revive, old))
 
     def _revive_one(self) -> None:
-        cluster, chance = self._cluster, self._chance
+        cluster, rng = self._cluster, self._rng
         gone = sorted(cluster.former_members - {*cluster.members} - cluster.awaited)
-        if gone and chance.happens(0.5):
-            self._retire(self._world[chance.pick(gone)])
+        if gone and rng.happens(0.5):
+            self._retire(self._world[rng.pick(gone)])
         if self._revivable:
-            self._revive(chance.pick([*self._revivable]))
+            self._revive(rng.pick([*self._revivable]))
 
     def _revive(self, old: SimulatedNode) -> bool:
         """Boot an old machine for some seconds. Return whether its node has started."""
@@ -163,12 +161,12 @@ class OldMachineNemesis(MemberNemesis):
             return False
         self._world.shared.trace(f"{old.machine} boots again")
         self._world.shared.count(self._revivable[old])
-        self._after(self._chance.between(1.0, 8.0), partial(self._shut_down, old, old.process))
+        self._after(self._rng.between(1.0, 8.0), partial(self._shut_down, old, old.process))
         return True
 
     def _shut_down(self, old: SimulatedNode, process: object) -> None:
         if old.process is process:
-            self._crash(old, power=self._chance.happens(0.3))
+            self._crash(old, power=self._rng.happens(0.3))
 
     def _power_cut(self) -> None:
         """Let some voters fall behind, and cut the power of all machines. The old machines boot
@@ -177,24 +175,24 @@ class OldMachineNemesis(MemberNemesis):
         if self._is_over or not self._revivable or self._world.now < self._power_cut_at + CALM_S:
             return
         self._power_cut_at = self._world.now
-        chance, voters = self._chance, sorted(self._cluster.voters)
-        lagging = chance.sample(voters, chance.integer(0, (len(voters) - 1) // 2))
+        rng, voters = self._rng, sorted(self._cluster.voters)
+        lagging = rng.sample(voters, rng.integer(0, (len(voters) - 1) // 2))
         for name in lagging:
             self._crash(self._world[name], power=False)
-        self._after(chance.between(0.2, 0.8), partial(self._boot_old_machines_first, lagging))
+        self._after(rng.between(0.2, 0.8), partial(self._boot_old_machines_first, lagging))
 
     def _boot_old_machines_first(self, lagging: list[str]) -> None:
         if self._is_over:
             return
-        chance = self._chance
+        rng = self._rng
         for node in self._world.machines():
             self._crash(node, power=True)
         booted = [self._revive(old) for old in reversed([*self._revivable])]
         if any(booted):
             self._world.shared.count("power_cuts_with_old_machines_first")
         for node in self._machines.values():
-            is_late = node.name not in lagging and chance.happens(0.5)
-            pause = chance.between(2.0, 4.0) if is_late else chance.between(0.05, 0.6)
+            is_late = node.name not in lagging and rng.happens(0.5)
+            pause = rng.between(2.0, 4.0) if is_late else rng.between(0.05, 0.6)
             self._after(pause, partial(self._start, node))
 
     def heal_everything(self) -> None:

@@ -32,21 +32,21 @@ class ReplacementNemesis(OldMachineNemesis):
 
     def _replace(self) -> None:
         """Request the replacement of a voter. The new member may reuse its name or its address."""
-        cluster, chance, world = self._cluster, self._chance, self._world
+        cluster, rng, world = self._cluster, self._rng, self._world
         if len(cluster.voters) < 2 or not self._may_move():
             return
-        old, pause = world[chance.pick(sorted(cluster.voters))], chance.pick((0.0, 0.5, 1.0))
-        name = chance.pick(cluster.free) if cluster.free and chance.happens(0.7) else old.name
-        is_address_reused = name != old.name and chance.happens(0.15)
+        old, pause = world[rng.pick(sorted(cluster.voters))], rng.pick((0.0, 0.5, 1.0))
+        name = rng.pick(cluster.free) if cluster.free and rng.happens(0.7) else old.name
+        is_address_reused = name != old.name and rng.happens(0.15)
         address = old.addresses.own if is_address_reused else cluster.new_address(name)
         self._requests.append(request := Request(float("inf"), []))
-        if chance.happens(0.6) and self._are_healthy(cluster.voters):
+        if rng.happens(0.6) and self._are_healthy(cluster.voters):
             world.shared.trace(f"{old.name} dies")
-            self._crash(old, power=chance.happens(0.5))
+            self._crash(old, power=rng.happens(0.5))
             cluster.in_use.discard(old.name)
             cluster.dead.add(old.name)
-            self._after(chance.pick((2.5, 6.0, 60.0)), partial(cluster.bring_back, old.name))
-        if name != old.name and not is_address_reused and chance.happens(0.5):
+            self._after(rng.pick((2.5, 6.0, 60.0)), partial(cluster.bring_back, old.name))
+        if name != old.name and not is_address_reused and rng.happens(0.5):
             self._install(name, address)
         change = partial(replacing, old=old.name, name=name, address=address)
         self._after(pause, partial(self._request, change, request))
@@ -63,16 +63,16 @@ class ReplacementNemesis(OldMachineNemesis):
 
     def _interfere(self, recorded: Replacement) -> None:
         """Provide the new machine of a recorded replacement, and schedule faults around it."""
-        chance, count = self._chance, self._world.shared.count
+        rng, count = self._rng, self._world.shared.count
         count("replacements")
         if recorded.old in self._cluster.dead:
             count("replacements_of_dead_members")
-        pause = chance.pick((0.0, 0.0, 1.0, 3.0))
+        pause = rng.pick((0.0, 0.0, 1.0, 3.0))
         self._after(pause, partial(self._provide, recorded, is_late=bool(pause)))
-        if chance.happens(0.4):
-            self._after(pause + chance.between(0.0, 2.0), partial(self._crash_leader, recorded))
-        if chance.happens(0.3):
-            self._after(pause + chance.between(0.3, 3.0), partial(self._lose_new_disk, recorded))
+        if rng.happens(0.4):
+            self._after(pause + rng.between(0.0, 2.0), partial(self._crash_leader, recorded))
+        if rng.happens(0.3):
+            self._after(pause + rng.between(0.3, 3.0), partial(self._lose_new_disk, recorded))
 
     def _provide(self, recorded: Replacement, *, is_late: bool) -> None:
         cluster, node = self._cluster, self._world[recorded.new]
@@ -101,7 +101,7 @@ class ReplacementNemesis(OldMachineNemesis):
         leader = self._world.leader()
         if not self._is_over and leader and recorded in self._cluster.listed.replacements:
             self._world.shared.count("leaders_crashed_in_replacements")
-            self._kill(PlannedFault(0.0, "kill", (leader,), self._chance.between(0.05, 2.0)))
+            self._kill(PlannedFault(0.0, "kill", (leader,), self._rng.between(0.05, 2.0)))
 
     def _lose_new_disk(self, recorded: Replacement) -> None:
         """Erase the new member's disk, if the voters that will remain can tolerate that loss."""
@@ -117,4 +117,4 @@ class ReplacementNemesis(OldMachineNemesis):
         if not self._is_over and is_tolerated and is_there and node.name in cluster.members:
             self._world.shared.count("new_machines_wiped")
             self._lose_disk(node)
-            self._after(self._chance.between(0.05, 3.0), partial(self._start, node))
+            self._after(self._rng.between(0.05, 3.0), partial(self._start, node))

@@ -63,22 +63,20 @@ class Probe:
 
     def __init__(self, world: World, seed: int) -> None:
         self._world = world
-        self._chance = RandomStream(seed, "probe")
+        self._rng = RandomStream(seed, "probe")
 
     def send_until(self, until: float) -> None:
         """Send requests at random intervals until the simulated time `until`."""
         world = self._world
         running = [node for node in world.machines() if node.process is not None]
         if running:
-            node = self._chance.pick(running)
-            if self._chance.happens(0.6):
+            node = self._rng.pick(running)
+            if self._rng.happens(0.6):
                 world.write(node.machine)
             else:
                 node.post(partial(self._read, node, len(world.invariants.order)))
         if world.now < until:
-            world.scheduler.after(
-                self._chance.waiting_time(PROBE_S), partial(self.send_until, until)
-            )
+            world.scheduler.after(self._rng.waiting_time(PROBE_S), partial(self.send_until, until))
 
     def _read(self, node: SimulatedNode, applied_anywhere: int) -> None:
         def confirmed(failure: object) -> None:
