@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from kvraft.config import CLIENT_PORT, PEER_PORT, PORT_STEP
+from kvraft.config.table import CLIENT_PORT, PEER_PORT, PORT_STEP
 from kvraft_chaos.cluster.topology import NODES, client_link, peer_link, peer_links
 
 # -- Addresses, and Toxiproxy's list of proxies

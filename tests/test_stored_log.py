@@ -30,8 +30,9 @@ from itertools import islice
 from typing import get_args
 
 from kvraft.core.format.access_commands import AccessCommand, Mode, token_digest
-from kvraft.core.format.commands import ENTRY_VERSION, SetDefaults, decode_entry, unwrapped
+from kvraft.core.format.commands import SetDefaults, unwrapped
 from kvraft.core.format.declarations import DECLARATIONS
+from kvraft.core.format.encoding import ENTRY_VERSION, decode_entry
 from kvraft.core.format.etcd_commands import EtcdCommand
 from kvraft.core.machine import StateMachine
 from tests.harness.paths import DATA

@@ -12,14 +12,8 @@ from benchmarks.loads.keys import STRIDE, VALUE, key
 from kvraft.archive.bases import LOG_PER_BASE
 from kvraft.archive.recorder import Recorder
 from kvraft.archive.timeline import Timeline, timeline_path
-from kvraft.core.format.commands import (
-    Entry,
-    Put,
-    Request,
-    SessionOpen,
-    SessionRequestId,
-    encode_entry,
-)
+from kvraft.core.format.commands import Entry, Put, Request, SessionOpen, SessionRequestId
+from kvraft.core.format.encoding import encode_entry
 from kvraft.storage.backup_label import Label
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.snapshot_file import SnapshotEncoder

@@ -21,7 +21,7 @@ from rich.progress import Progress
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.readiness import wait_until_ready
-from kvraft.config import PORT_STEP
+from kvraft.config.table import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_chaos.proxy.call_proxy import CallFaults, CallProxy
 from kvraft_client import AsyncClient, KvraftError, NeverApplied, OutcomeUnknown, actions

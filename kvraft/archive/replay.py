@@ -8,7 +8,8 @@ from typing import NamedTuple
 
 from kvraft.archive.log_file import Batch
 from kvraft.archive.timeline import Base, Cursor, Timeline
-from kvraft.core.format.commands import Entry, decode_entry, entry_unix_ms
+from kvraft.core.format.commands import Entry
+from kvraft.core.format.encoding import decode_entry, entry_unix_ms
 from kvraft.core.format.layouts import CodecError
 from kvraft.core.machine import EntryResult, StateMachine
 from kvraft.formats.printable import time_text

@@ -8,8 +8,8 @@ from struct import error as struct_error
 from typing import Final, dataclass_transform
 
 from kvraft.consensus.interface import ProtocolError
-from kvraft.consensus.log import journal
-from kvraft.consensus.log.journal import Entry
+from kvraft.consensus.log import pickles
+from kvraft.consensus.log.records import Entry
 
 # -- The messages
 
@@ -315,8 +315,8 @@ def _encode_append(message: Append) -> bytes:
         ),
     ]
     for command, _, term in message.entries:
-        payload = journal.payload_of(command)
-        kind = _NO_OP if command == journal.NO_OP else _COMMAND
+        payload = pickles.payload_of(command)
+        kind = _NO_OP if command == pickles.NO_OP else _COMMAND
         parts.append(_ENTRY.pack(term, kind, len(payload)))
         parts.append(payload)
     return b"".join(parts)
@@ -345,7 +345,7 @@ def _decode_append(data: bytes, term: int) -> Append:
                     f"append message of term {term} has an out-of-order entry of term {entry_term}"
                 )
             newest = entry_term
-            command = journal.NO_OP if kind else journal.wrap(view[at : at + size])
+            command = pickles.NO_OP if kind else pickles.wrap(view[at : at + size])
             entries.append(Entry(command, index, entry_term))
             at += size
     except struct_error:

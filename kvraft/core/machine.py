@@ -81,8 +81,8 @@ from kvraft.core.format.commands import (
     SetInvariant,
     SetLimits,
     Upgrade,
-    request_hash,
 )
+from kvraft.core.format.encoding import request_hash
 from kvraft.core.format.etcd_commands import Compact, EtcdLeaseGrant
 from kvraft.core.format.float_operands import (
     WITH_OPERANDS,

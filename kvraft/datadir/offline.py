@@ -12,16 +12,10 @@ from dataclasses import dataclass, replace
 from itertools import islice
 
 from kvraft.consensus.interface import ApplyError
-from kvraft.consensus.log.journal import (
-    FIRST_INDEX,
-    NO_OP,
-    Entry,
-    Journal,
-    JournalError,
-    RecordError,
-    payload_of,
-)
-from kvraft.core.format.commands import decode_entry
+from kvraft.consensus.log.journal import Journal, JournalError
+from kvraft.consensus.log.pickles import NO_OP, payload_of
+from kvraft.consensus.log.records import FIRST_INDEX, Entry, RecordError
+from kvraft.core.format.encoding import decode_entry
 from kvraft.core.format.layouts import CodecError
 from kvraft.core.machine import StateMachine
 from kvraft.datadir.open_disk import load_state, open_contents, open_idle

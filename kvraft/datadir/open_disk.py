@@ -11,17 +11,14 @@ from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from kvraft.config import ServerConfig
-from kvraft.consensus.log.journal import (
-    FIRST_INDEX,
-    NO_OP,
-    Entry,
-    Journal,
-    payload_of,
-)
+from kvraft.config.server import ServerConfig
+from kvraft.consensus.log.journal import Journal
+from kvraft.consensus.log.pickles import NO_OP, payload_of
+from kvraft.consensus.log.records import FIRST_INDEX, Entry
 from kvraft.consensus.membership.diagnostics import REMOVED_ADVICE, STOPPED_ADVICE
 from kvraft.core.format.access_commands import Mode
-from kvraft.core.format.commands import Bootstrap, Command, decode_entry
+from kvraft.core.format.commands import Bootstrap, Command
+from kvraft.core.format.encoding import decode_entry
 from kvraft.core.format.layouts import CodecError, UnknownCommandError
 from kvraft.core.machine import StateMachine
 from kvraft.core.snapshot import StateLoader, restored

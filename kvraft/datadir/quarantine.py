@@ -14,13 +14,13 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from kvraft.config import ServerConfig
+from kvraft.config.server import ServerConfig
 from kvraft.consensus.interface import Hello
 from kvraft.consensus.membership.addresses import AddressBook
 from kvraft.consensus.membership.lifecycle import PROTOCOL_MAX, PROTOCOL_MIN
-from kvraft.consensus.transport.framing import Address, read_address
 from kvraft.consensus.transport.tcp import PeerTransport
 from kvraft.core.format.versions import NEWEST_VERSION
+from kvraft.net.address import Address, read_address
 from kvraft.problems import Problem
 from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import OsDisk

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from posixpath import normpath
 from typing import NamedTuple
 
-from kvraft.consensus.log.journal import ADD, FIRST_INDEX, MEMBERS, RESET, Entry, replay
+from kvraft.consensus.log.records import ADD, FIRST_INDEX, MEMBERS, RESET, Entry, replay
 from kvraft.storage.directory import DamagedDirectory
 from kvraft.storage.disk import Disk
 from kvraft.storage.errors import StorageError, WrongDirectory

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
-from kvraft.consensus.transport.framing import Address
+from kvraft.net.address import Address
 from kvraft.problems import Code, Problem
 
 logger = logging.getLogger("kvraft")

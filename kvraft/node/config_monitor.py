@@ -5,7 +5,8 @@ import logging
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from kvraft.config import ConfigError, ServerConfig
+from kvraft.config.server import ServerConfig
+from kvraft.config.values import ConfigError
 from kvraft.net.listener import BindError
 from kvraft.net.tls import TlsError
 from kvraft.node.exposure import UnprotectedError, require_protection

@@ -17,9 +17,9 @@ from typing import Any, NoReturn, Protocol
 
 from kvraft import platforms
 from kvraft.consensus.interface import Application, Consensus, LinkListener
-from kvraft.consensus.transport.framing import Address
 from kvraft.core.machine import StateMachine
 from kvraft.datadir.open_disk import OpenDisk
+from kvraft.net.address import Address
 from kvraft.node.event_loop import LoopLoad
 from kvraft.node.iteration import LoopIteration
 from kvraft.node.memory import ALLOCATOR, FreedMemory, allowed_bytes, resident_bytes

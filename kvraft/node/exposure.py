@@ -7,7 +7,7 @@ serves no keys and no user names.
 
 from typing import Final
 
-from kvraft.config import ServerConfig
+from kvraft.config.server import ServerConfig
 from kvraft.net.tls import has_clients_ca, read_files, shares_authority
 from kvraft.net.tls_settings import ClientAuth
 from kvraft.node.listen_addresses import is_exposed

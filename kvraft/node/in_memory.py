@@ -49,9 +49,9 @@ from kvraft.core.format.commands import (
     Txn,
     Update,
     Upgrade,
-    encode_entry,
     unwrapped,
 )
+from kvraft.core.format.encoding import encode_entry
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.core.machine import EntryResult

@@ -5,8 +5,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from ipaddress import ip_address
 
-from kvraft.config import ServerConfig
-from kvraft.consensus.transport.framing import EVERY_ADDRESS, Address
+from kvraft.config.server import ServerConfig
+from kvraft.net.address import EVERY_ADDRESS, Address
 from kvraft.net.listener import BindError
 
 

@@ -11,11 +11,12 @@ from functools import partial
 from typing import Final
 
 from kvraft.api.etcd.cluster import MemberDirectory, Urls
-from kvraft.config import ServerConfig
+from kvraft.config.server import ServerConfig
 from kvraft.consensus.interface import Consensus, Hello
-from kvraft.consensus.transport.framing import TlsContexts, read_address
+from kvraft.consensus.transport.plane import TlsContexts
 from kvraft.consensus.transport.probe import waiting_at
 from kvraft.datadir.open_disk import OpenDisk
+from kvraft.net.address import read_address
 from kvraft.storage.errors import StorageError
 from kvraft.storage.record import read_file, replace_file
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from kvraft.api.common import errors as api_errors
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.config import SETTINGS, Setting
+from kvraft.config.table import SETTINGS, Setting
 from kvraft.core.format import limits as core_limits
 from kvraft.core.format.commands import Reason
 from kvraft.core.format.versions import NEWEST_VERSION

@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from kvraft.config import SETTINGS
+from kvraft.config.table import SETTINGS
 from kvraft.pytest_plugin import ENDPOINTS, hide_client_variables
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import LocalCluster
-from kvraft.config import PORT_STEP
+from kvraft.config.table import PORT_STEP
 from kvraft_chaos.cluster import local as chaos_cluster
 from kvraft_chaos.machine import free_base_port
 from tests.harness.cluster import Cluster

@@ -4,8 +4,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from kvraft.core.format.commands import (
-    Request,
+from kvraft.core.format.commands import Request
+from kvraft.core.format.encoding import (
     decode_command,
     decode_entry,
     encode_command,

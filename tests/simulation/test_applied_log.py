@@ -18,9 +18,9 @@ from kvraft.core.format.commands import (
     Resolve,
     Update,
     Upgrade,
-    encode_entry,
 )
 from kvraft.core.format.decimals import Exact
+from kvraft.core.format.encoding import encode_entry
 from kvraft.core.format.results import DeleteResult, KeyValue, PutResult
 from kvraft.core.machine import StateMachine
 from tests.support.chaos.watched_log import WatchedLog

@@ -7,7 +7,9 @@ import pytest
 import trustme
 
 from kvraft.api.common.limits import ServiceLimits
-from kvraft.config import SETTINGS, ConfigError, load, misspelt
+from kvraft.config import load, misspelt
+from kvraft.config.table import SETTINGS
+from kvraft.config.values import ConfigError
 from kvraft.consensus.settings import Timing
 from kvraft.core.format.limits import RequestLimits
 

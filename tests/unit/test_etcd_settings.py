@@ -5,7 +5,8 @@ import re
 import pytest
 
 from kvraft.cli.admin.serve import main
-from kvraft.config import SETTINGS, load
+from kvraft.config import load
+from kvraft.config.table import SETTINGS
 from kvraft.etcd_settings import (
     DIFFERENCES,
     EQUIVALENTS,

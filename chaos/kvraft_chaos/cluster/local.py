@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Self
 
 from kvraft import platforms
-from kvraft.config import SETTINGS
+from kvraft.config.table import SETTINGS
 from kvraft_chaos.cluster import slow_disk, wall_clock
 from kvraft_chaos.cluster.observer import ClusterError, ObservedCluster
 from kvraft_chaos.cluster.target import NodeDisk, Unsupported

@@ -19,7 +19,7 @@ from pysyncobj.transport import TCPTransport
 
 import kvraft.node.server
 from kvraft.cli.admin.serve import main
-from kvraft.config import ServerConfig
+from kvraft.config.server import ServerConfig
 from kvraft.consensus.interface import (
     Application,
     Applied,
@@ -40,8 +40,8 @@ from kvraft.consensus.interface import (
     SnapshotSink,
     TransferDone,
 )
-from kvraft.consensus.transport.framing import Address
 from kvraft.core.format.versions import NEWEST_VERSION
+from kvraft.net.address import Address
 from kvraft.node.driver import Driver, Engine, Transport
 from kvraft.problems import Problem
 

@@ -26,10 +26,9 @@ from kvraft.core.format.commands import (
     Resolve,
     Txn,
     Upgrade,
-    decode_entry,
     unwrapped,
-    version_of,
 )
+from kvraft.core.format.encoding import decode_entry, version_of
 from kvraft.core.format.float_operands import with_floats
 from kvraft.core.format.layouts import value
 from kvraft.core.format.results import (

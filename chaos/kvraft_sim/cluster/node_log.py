@@ -2,7 +2,8 @@
 
 from collections.abc import Callable
 
-from kvraft.consensus.log.journal import Entry, Journal
+from kvraft.consensus.log.journal import Journal
+from kvraft.consensus.log.records import Entry
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.errors import StorageError
 from kvraft.storage.snapshots import SnapshotStore

@@ -8,9 +8,9 @@ from functools import partial
 
 from kvraft.consensus.interface import OLDEST_VERSION
 from kvraft.core.format.versions import NEWEST_VERSION
-from kvraft_sim.cluster.application import Release
 from kvraft_sim.cluster.handlers import application
 from kvraft_sim.cluster.node import SimulatedNode
+from kvraft_sim.cluster.old_release import Release
 from kvraft_sim.cluster.world import World
 from kvraft_sim.runtime.randomness import RandomStream
 

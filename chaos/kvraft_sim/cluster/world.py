@@ -6,10 +6,10 @@ from types import TracebackType
 from typing import Self
 
 from kvraft.consensus.interface import Applied, Failure, Role
-from kvraft_sim.cluster.application import Command
 from kvraft_sim.cluster.applied_log import AppliedLog
 from kvraft_sim.cluster.client_network import ClientNetwork
 from kvraft_sim.cluster.invariants import Invariants
+from kvraft_sim.cluster.ledger import Command
 from kvraft_sim.cluster.node import ClusterEnvironment, Settings, SimulatedNode
 from kvraft_sim.runtime.disk import SimulatedDisk
 from kvraft_sim.runtime.load import Load

@@ -9,7 +9,8 @@ from typing import Protocol
 
 from kvraft.consensus.interface import ANY_MEMBER, Hello, LinkListener, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
-from kvraft.consensus.transport.framing import HelloReader, LinkReceiver, LinkSender, encode_refused
+from kvraft.consensus.transport.framing import LinkReceiver, LinkSender
+from kvraft.consensus.transport.hello import HelloReader, encode_refused
 from kvraft.problems import Code, Problem
 from kvraft_sim.runtime.randomness import RandomStream
 from kvraft_sim.runtime.scheduler import Scheduler

@@ -16,10 +16,11 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft_sim.clients.etcd.workload import ETCD, EtcdClients
 from kvraft_sim.clients.lifecycle import Clients
 from kvraft_sim.clients.named_workloads import WorkloadClients, with_history
-from kvraft_sim.cluster.application import Bounds, Release
+from kvraft_sim.cluster.application import Bounds
 from kvraft_sim.cluster.invariants import Violation
 from kvraft_sim.cluster.nemesis import Nemesis, PlannedFault, draw_plan
 from kvraft_sim.cluster.node import Settings
+from kvraft_sim.cluster.old_release import Release
 from kvraft_sim.cluster.rolling_upgrade import RollingUpgrade
 from kvraft_sim.cluster.world import World
 from kvraft_sim.runtime.randomness import RandomStream

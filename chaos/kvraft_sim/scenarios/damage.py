@@ -11,7 +11,7 @@ corruption, so that the run can continue.
 from dataclasses import replace
 from typing import Final
 
-from kvraft.consensus.log.journal import FIRST_INDEX
+from kvraft.consensus.log.records import FIRST_INDEX
 from kvraft.consensus.settings import Timing
 from kvraft.datadir.salvage import salvage
 from kvraft.storage.errors import StorageError

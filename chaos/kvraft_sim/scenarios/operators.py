@@ -20,12 +20,12 @@ from itertools import permutations
 from math import inf
 
 from kvraft.consensus.interface import Consensus, Failure, Hello
-from kvraft.consensus.log.journal import NO_OP, payload_of
+from kvraft.consensus.log.pickles import NO_OP, payload_of
 from kvraft.problems import Code, Problem
 from kvraft.storage.directory import DataDirectory
 from kvraft.storage.snapshots import SnapshotStore
-from kvraft_sim.cluster.application import Command, State, decode
 from kvraft_sim.cluster.invariants import Invariants
+from kvraft_sim.cluster.ledger import Command, State, decode
 from kvraft_sim.cluster.node import ClusterEnvironment, Settings, SimulatedNode
 from kvraft_sim.cluster.node_log import DATA, stored_log
 from kvraft_sim.cluster.world import World

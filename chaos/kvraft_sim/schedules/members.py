@@ -7,7 +7,7 @@ from typing import Any
 
 from kvraft.consensus.engine import RaftEngine
 from kvraft.consensus.interface import Hello, Listed
-from kvraft.consensus.log.journal import Entry
+from kvraft.consensus.log.records import Entry
 from kvraft.consensus.membership import peer_check
 from kvraft.consensus.membership.addresses import AddressBook, Addresses
 from kvraft.consensus.membership.config_log import Configurations

@@ -2,7 +2,8 @@
 
 from dataclasses import replace
 
-from kvraft.consensus.log.journal import Journal, NodeDisk, QueuedSnapshot
+from kvraft.consensus.log.journal import Journal
+from kvraft.consensus.log.node_disk import NodeDisk, QueuedSnapshot
 from kvraft.consensus.messages import SnapshotChunk
 from kvraft.consensus.raft.snapshots import SnapshotReceiver
 from kvraft.storage import snapshot_file, snapshots
@@ -258,7 +259,7 @@ def snapshot_older_than_the_log_accepted() -> Patch:
 def log_not_cut_after_snapshot_install() -> Patch:
     """Bug: installing a snapshot leaves old entries in the log on disk."""
     return edited(
-        Journal, "reset", "self._append(RESET, _RESET.pack(index, term))", "self._log.sequence"
+        Journal, "reset", "self._append(RESET, RESET_BODY.pack(index, term))", "self._log.sequence"
     )
 
 

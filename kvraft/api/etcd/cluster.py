@@ -12,11 +12,11 @@ from kvraft.api.etcd.errors import etcd_status, unimplemented
 from kvraft.api.etcd.headers import Headers, member_id
 from kvraft.api.execution.calls import Calls
 from kvraft.api.native.members import RETRY_FOR_S, RETRY_INTERVAL_S, peer_addresses, reconfigure
-from kvraft.consensus.transport.framing import read_address
 from kvraft.core.checks.members import with_learners, without
 from kvraft.core.format.commands import Configure, Outcome, Peer, Reason
 from kvraft.core.format.results import Refused
 from kvraft.etcd import cluster_pb2
+from kvraft.net.address import read_address
 from kvraft.replica.interface import Node
 
 OVER_HTTP: Final = ("kvraft-protocol", "http")

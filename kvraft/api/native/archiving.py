@@ -11,7 +11,8 @@ from kvraft.api.common.context import RequestContext
 from kvraft.api.common.errors import CallError
 from kvraft.api.execution.calls import Calls
 from kvraft.consensus.interface import EntriesGoneError
-from kvraft.core.format.commands import Outcome, Reason, entry_unix_ms
+from kvraft.core.format.commands import Outcome, Reason
+from kvraft.core.format.encoding import entry_unix_ms
 from kvraft.replica.interface import Node
 from kvraft.scheduling.scheduler import Priority
 from kvraft.v1.cluster_pb2 import ReadLogRequest, ReadLogResponse

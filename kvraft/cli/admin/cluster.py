@@ -25,7 +25,7 @@ from kvraft.cli.ui.exit_status import note
 from kvraft.cli.ui.options import Commands
 from kvraft.cli.ui.output import print_json, print_table, spinner
 from kvraft.cli.ui.reachability import DEFAULT_ENDPOINTS, ENDPOINTS_VARIABLE
-from kvraft.config import PORT_STEP
+from kvraft.config.table import PORT_STEP
 from kvraft.formats.printable import printable
 from kvraft_client._results.cluster import NodeStatus
 lazy from kvraft.cli.admin import local_proxy, partitions, readiness

@@ -15,7 +15,7 @@ from typing import Any
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import HOST, POLL_S, PROXY_OPTIONS, ClusterError, LocalCluster
-from kvraft.config import CLIENT_PORT, PORT_STEP
+from kvraft.config.table import CLIENT_PORT, PORT_STEP
 from kvraft_chaos.cluster.topology import peer_link
 from kvraft_chaos.proxy.toxiproxy_client import (
     START_SECONDS,

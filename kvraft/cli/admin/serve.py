@@ -13,9 +13,10 @@ from types import FrameType
 
 from kvraft import etcd_settings, platforms
 from kvraft.cli.imports import importing
+lazy from kvraft.config import are_piped, load, misspelt
 
 # `main` loads the settings only after it has installed its signal handlers.
-lazy from kvraft.config import ConfigError, are_piped, load, misspelt
+lazy from kvraft.config.values import ConfigError
 lazy from kvraft.installation import extra_advice
 
 

@@ -6,7 +6,8 @@ from typing import Any, Final
 
 from kvraft.cli.deploy.kubernetes_api import Object, quantity
 from kvraft.cli.deploy.site import DeployError
-from kvraft.config import SETTINGS, ConfigError, GrpcServerKind
+from kvraft.config.table import SETTINGS, GrpcServerKind
+from kvraft.config.values import ConfigError
 
 Values = Mapping[str, Any]
 _MACRO: Final = re.compile(

@@ -14,7 +14,7 @@ from tempfile import NamedTemporaryFile
 from typing import BinaryIO, Final
 
 from kvraft.cli.deploy.site import DeployError
-from kvraft.config import CLOCK_OFFSET, ConfigError
+from kvraft.config.values import CLOCK_OFFSET, ConfigError
 from kvraft.core.format.access_commands import Mode
 from kvraft.core.snapshot import restored
 from kvraft.datadir.open_disk import read_backup

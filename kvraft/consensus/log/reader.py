@@ -5,7 +5,9 @@ from typing import Final
 
 from kvraft.consensus.interface import EntriesGoneError
 from kvraft.consensus.log.disk_queue import DiskQueue, DiskReader, ReadPending
-from kvraft.consensus.log.journal import Entry, Journal, payload_of
+from kvraft.consensus.log.journal import Journal
+from kvraft.consensus.log.pickles import payload_of
+from kvraft.consensus.log.records import Entry
 from kvraft.storage.errors import StorageError
 
 SLICE_ENTRIES: Final = 512

@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from kvraft.consensus.log.journal import memory_bytes
+from kvraft.consensus.log.records import memory_bytes
 from kvraft.consensus.messages import Append
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import Final
 
-from kvraft.consensus.log.journal import FIRST_INDEX
+from kvraft.consensus.log.records import FIRST_INDEX
 from kvraft.consensus.shared import Shared
 from kvraft.problems import Code, Problem
 from kvraft.storage.errors import StorageError

@@ -8,7 +8,7 @@ import asyncio
 import socket
 from collections.abc import Sequence
 
-from kvraft.consensus.transport.framing import Address
+from kvraft.net.address import Address
 
 
 class Lookup:

@@ -6,13 +6,9 @@ from dataclasses import replace
 from typing import Final
 
 from kvraft.consensus.interface import Hello, ProtocolError
-from kvraft.consensus.transport.framing import (
-    MAX_BODY_BYTES,
-    Address,
-    HelloReader,
-    TlsContexts,
-    encode_hello,
-)
+from kvraft.consensus.transport.hello import MAX_BODY_BYTES, HelloReader, encode_hello
+from kvraft.consensus.transport.plane import TlsContexts
+from kvraft.net.address import Address
 from kvraft.problems import Code, Problem
 
 TIMEOUT_S: Final = 2.0

@@ -9,7 +9,9 @@ import socket
 from collections.abc import Callable
 from ipaddress import ip_address
 
-from kvraft.consensus.transport.framing import Address, EventLimiter, PeerListenError, cause, listen
+from kvraft.consensus.transport.plane import EventLimiter
+from kvraft.consensus.transport.sockets import PeerListenError, cause, listen
+from kvraft.net.address import Address
 from kvraft.net.listener import Listener
 
 POLL_INTERVAL_S = 1.0

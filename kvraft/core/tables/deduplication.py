@@ -5,7 +5,8 @@ from itertools import islice
 from typing import NamedTuple
 
 from kvraft.core.checks.field_checks import shown
-from kvraft.core.format.commands import REQUEST_HASH_BYTES, KeyRequestId, Reason, RequestId
+from kvraft.core.format.commands import KeyRequestId, Reason, RequestId
+from kvraft.core.format.encoding import REQUEST_HASH_BYTES
 from kvraft.core.format.layouts import CodecError
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import (

@@ -18,10 +18,8 @@ from kvraft.core.format.commands import (
     Outcome,
     Reason,
     RenewLeases,
-    assemble_entry,
-    encode_known,
-    rebinds,
 )
+from kvraft.core.format.encoding import assemble_entry, encode_known, rebinds
 from kvraft.core.machine import EntryResult
 from kvraft.core.view import StoreView
 from kvraft.replica.limits import ReplicaLimits

@@ -8,8 +8,8 @@ from kvraft.core import machine
 from kvraft.core.apply import evaluation, legacy_evaluation, lock_queues, writes
 from kvraft.core.apply.lock_queues import LockQueues
 from kvraft.core.apply.writes import Overlay, Plan
-from kvraft.core.format.commands import request_hash
 from kvraft.core.format.conditions import Operator
+from kvraft.core.format.encoding import request_hash
 from kvraft.core.format.results import ReleaseResult, Unmet
 from kvraft.core.tables import locks
 from kvraft.core.tables.deduplication import Deduplication

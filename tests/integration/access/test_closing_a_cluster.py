@@ -15,7 +15,7 @@ import pytest
 
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.readiness import wait_until_ready
-from kvraft.config import PORT_STEP
+from kvraft.config.table import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client, PermissionDenied, Unauthenticated
 from kvraft_client.testing import LocalCluster

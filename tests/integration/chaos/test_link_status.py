@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from kvraft.cli.admin.local_proxy import Faults, faults_of
-from kvraft.consensus.transport.framing import read_address
+from kvraft.net.address import read_address
 from kvraft_chaos.proxy.toxiproxy_client import STREAMS, ProxySpec
 from kvraft_chaos.toxiproxy.toxics import ATTRIBUTES
 from tests.support.consensus.peer_plane import free_addresses, make, running

@@ -17,7 +17,7 @@ from unittest.mock import Mock
 import pytest
 
 from kvraft.cli.admin import local_cluster, local_proxy
-from kvraft.config import PORT_STEP
+from kvraft.config.table import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_chaos.proxy.toxiproxy_client import Proxies
 from kvraft_client import Client, KvraftError, NoQuorum

@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from kvraft import config
+from kvraft.config import table
 from kvraft_chaos.cluster.topology import NODES, client_link, peer_link, peer_links
 from scripts import compose_proxies
 from tests.harness.commands import captured
@@ -52,7 +53,7 @@ def loaded(node, profiles):
 
 
 def http_port(node):
-    return compose_proxies.client_port(node) + config.HTTP_PORT - config.CLIENT_PORT
+    return compose_proxies.client_port(node) + table.HTTP_PORT - table.CLIENT_PORT
 
 
 @pytest.mark.parametrize("node", NODES)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from kvraft.cli.admin import local_cluster
-from kvraft.config import PORT_STEP
+from kvraft.config.table import PORT_STEP
 from kvraft.node.file_system import file_system
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client

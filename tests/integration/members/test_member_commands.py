@@ -14,7 +14,7 @@ from click.testing import CliRunner, Result
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import LocalCluster
 from kvraft.cli.app import app
-from kvraft.config import PORT_STEP
+from kvraft.config.table import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 from tests.harness.cluster import Cluster

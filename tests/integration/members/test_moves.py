@@ -5,7 +5,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from kvraft.config import PORT_STEP
+from kvraft.config.table import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client, KvraftError
 from tests.harness.waiting import LIMIT_S, until

@@ -9,7 +9,8 @@ import pytest
 
 from kvraft.consensus.interface import Hello
 from kvraft.consensus.settings import Flow, Timing
-from kvraft.consensus.transport.framing import HelloReader, LinkSender, encode_ack, encode_hello
+from kvraft.consensus.transport.framing import LinkSender
+from kvraft.consensus.transport.hello import HelloReader, encode_ack, encode_hello
 from tests.support.consensus.peer_plane import Node, pair
 
 pytestmark = pytest.mark.asyncio

@@ -7,7 +7,9 @@ from tempfile import gettempdir
 
 import pytest
 
-from kvraft.config import SETTINGS, ConfigError, load
+from kvraft.config import load
+from kvraft.config.table import SETTINGS
+from kvraft.config.values import ConfigError
 from kvraft.node.driver import GOES_ON
 
 STARTS_AGAIN = f"""

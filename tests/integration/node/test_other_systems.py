@@ -12,7 +12,7 @@ import sys
 
 import pytest
 
-from kvraft.config import PORT_STEP
+from kvraft.config.table import PORT_STEP
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client
 from tests.harness.paths import ROOT

@@ -18,7 +18,7 @@ import pytest
 from kvraft.cli.admin import local_cluster
 from kvraft.cli.admin.local_cluster import ClusterError, LocalCluster, LocalNode
 from kvraft.cli.admin.readiness import wait_until_ready
-from kvraft.config import PORT_STEP
+from kvraft.config.table import PORT_STEP
 from kvraft.node.server import connections_allowed
 from kvraft_chaos.machine import free_base_port
 from kvraft_client import Client

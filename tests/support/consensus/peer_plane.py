@@ -5,8 +5,8 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 
 from kvraft.consensus.interface import Hello
-from kvraft.consensus.transport.framing import Address
 from kvraft.consensus.transport.tcp import PeerTransport
+from kvraft.net.address import Address
 from kvraft.problems import Code, Problem
 from kvraft_chaos.machine import free_ports
 from tests.harness.waiting import use_own_time

@@ -2,7 +2,7 @@
 
 import pysyncobj.syncobj as library
 
-from kvraft.consensus.log import journal
+from kvraft.consensus.log import pickles
 from kvraft.consensus.log.journal import Journal
 from kvraft.consensus.log.syncobj import SyncObjNode
 from kvraft.consensus.settings import Timing
@@ -66,4 +66,4 @@ class Raw:
 
 
 def entries(*numbered):
-    return [(journal.wrap(b"%d" % index), index, term) for index, term in numbered]
+    return [(pickles.wrap(b"%d" % index), index, term) for index, term in numbered]

@@ -51,9 +51,9 @@ from kvraft.core.format.commands import (
     SessionRequestId,
     Txn,
     Upgrade,
-    encode_entry,
 )
 from kvraft.core.format.conditions import Clause, Operator, Target, prefix_digest
+from kvraft.core.format.encoding import encode_entry
 from kvraft.core.format.etcd_commands import EtcdLeaseGrant
 from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import ApplyLimits

@@ -3,7 +3,8 @@
 from kvraft.archive.bases import Bases
 from kvraft.archive.recorder import Recorder
 from kvraft.archive.timeline import Timeline, timeline_path
-from kvraft.core.format.commands import Entry, encode_entry
+from kvraft.core.format.commands import Entry
+from kvraft.core.format.encoding import encode_entry
 from kvraft.core.format.prefixes import prefix_end
 from kvraft.storage.backup_label import Label
 from kvraft.storage.record import write_new

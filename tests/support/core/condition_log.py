@@ -7,7 +7,7 @@ import sys
 from base64 import b64encode
 
 from kvraft.core.format import commands as c
-from kvraft.core.format import conditions
+from kvraft.core.format import conditions, encoding
 from kvraft.core.format.conditions import Clause, Not, Operator, Target
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
@@ -78,7 +78,9 @@ def main(version):
     for index, batch in enumerate(batches(version), 1):
         entry = c.Entry(index, batch)
         apply_entry(machine, entry, index)
-        sys.stdout.write(f"{b64encode(c.encode_entry(entry)).decode()} {digest(machine)[:16]}\n")
+        sys.stdout.write(
+            f"{b64encode(encoding.encode_entry(entry)).decode()} {digest(machine)[:16]}\n"
+        )
     assert machine.store.version == version
 
 

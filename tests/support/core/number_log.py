@@ -7,6 +7,7 @@ import sys
 from base64 import b64encode
 
 from kvraft.core.format import commands as c
+from kvraft.core.format import encoding
 from kvraft.core.format.conditions import Clause, Operator, Target
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.machine import StateMachine
@@ -66,7 +67,9 @@ def main(versions):
     for index, batch in enumerate(batches(versions), 1):
         entry = c.Entry(index, batch)
         apply_entry(machine, entry, index)
-        sys.stdout.write(f"{b64encode(c.encode_entry(entry)).decode()} {digest(machine)[:16]}\n")
+        sys.stdout.write(
+            f"{b64encode(encoding.encode_entry(entry)).decode()} {digest(machine)[:16]}\n"
+        )
     assert machine.store.version == versions[-1]
 
 

@@ -7,6 +7,7 @@ from collections import deque
 from dataclasses import replace
 
 from kvraft.core.format import commands as c
+from kvraft.core.format import encoding
 from kvraft.core.format.commands import Action, ActionKind
 from kvraft.core.format.conditions import (
     All,
@@ -133,7 +134,7 @@ class Traffic(LockTraffic):
     def renewal(self):
         lease_ids = {self.lease_id(), self.lease_id(), self.place_lease() or self.lease_id()}
         merged = c.RenewLeases(tuple(lease_ids))
-        may_merge = self.model and self.model.version >= c.version_of(merged)
+        may_merge = self.model and self.model.version >= encoding.version_of(merged)
         return merged if may_merge and len(lease_ids) > 1 else c.LeaseKeepAlive(lease_ids.pop())
 
     def command(self, random):
@@ -162,9 +163,17 @@ class Traffic(LockTraffic):
     def of_versions(self):
         """Note what members run, use the newest version that all know, and what came with it."""
         choice, roll = self.random.choice, self.random.random()
-        if roll < 0.1 and self.model and self.model.version >= c.version_of(c.SetDefaults(1)):
+        if (
+            roll < 0.1
+            and self.model
+            and self.model.version >= encoding.version_of(c.SetDefaults(1))
+        ):
             return c.SetDefaults(choice([3_000, 6_000, 64 << 20]))
-        if roll < 0.3 and self.model and self.model.version >= c.version_of(c.NameCluster("")):
+        if (
+            roll < 0.3
+            and self.model
+            and self.model.version >= encoding.version_of(c.NameCluster(""))
+        ):
             return c.NameCluster(choice(["shop", "bank"]))
         if roll < 0.5:
             version = choice([NEWEST_VERSION] * 8 + [FIRST_VERSION, NEWEST_VERSION | HELD])
@@ -173,7 +182,11 @@ class Traffic(LockTraffic):
             )
         if roll < 0.7:
             return c.Upgrade(NEWEST_VERSION, choice([(), (), ("n3",), ("n1", "n9")]))
-        if roll < 0.76 and self.model and self.model.version >= c.version_of(c.RaiseRevision(1)):
+        if (
+            roll < 0.76
+            and self.model
+            and self.model.version >= encoding.version_of(c.RaiseRevision(1))
+        ):
             return c.RaiseRevision(max(1, self.model.revision + choice([-1, 0, 1, 7])))
         names = ["leases", "holders_per_lock", "waiters_per_lock", "key_retention_ms", "none"]
         return c.SetLimits((c.Limit(choice(names), choice([1, 2, 3, 4, 0])),))
@@ -376,7 +389,7 @@ class Traffic(LockTraffic):
         count = self.random.choice([1, 1, 1, 2, 3])
         given = self.attachment() if self.random.random() < 0.5 else {}
         actions = tuple(self.action() for _ in range(count))
-        knows = self.model and self.model.version >= c.version_of(c.DetachingUpdate(key, ()))
+        knows = self.model and self.model.version >= encoding.version_of(c.DetachingUpdate(key, ()))
         if knows and self.random.random() < 0.1:
             return c.DetachingUpdate(key, self.random.choice([actions, ()]))
         return c.Update(key, actions, **given)

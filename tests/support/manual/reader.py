@@ -12,7 +12,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 
 from kvraft.cli.admin import local_cluster
-from kvraft.config import CLIENT_PORT, PORT_STEP
+from kvraft.config.table import CLIENT_PORT, PORT_STEP
 from kvraft_chaos.machine import ProcessReaper, free_base_port
 from tests.harness.paths import ROOT
 

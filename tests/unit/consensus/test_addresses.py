@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvraft.config import ConfigError, load
+from kvraft.config import load
+from kvraft.config.values import ConfigError
 from kvraft.consensus.membership.addresses import AddressBook, Addresses
 
 RECORDED = {"a": "a:1", "b": "b:1", "c": "c:1"}

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvraft.consensus.log.journal import Entry, memory_bytes
+from kvraft.consensus.log.records import Entry, memory_bytes
 from kvraft.consensus.messages import Append
 from kvraft.consensus.raft.deferred_appends import DeferredAppends
 from kvraft.consensus.settings import Flow

@@ -8,7 +8,7 @@ import pytest
 
 from kvraft.consensus.settings import Timing
 from kvraft.consensus.transport import rebind
-from kvraft.consensus.transport.framing import Address
+from kvraft.net.address import Address
 from kvraft.problems import DNS_CACHE, Code
 from tests.support.consensus.peer_plane import free_addresses, make, running
 

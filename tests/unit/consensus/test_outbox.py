@@ -1,6 +1,6 @@
 """The outbox, which defers the socket writes of the peer transport."""
 
-from kvraft.consensus.transport.framing import Outbox
+from kvraft.consensus.transport.plane import Outbox
 
 
 def test_nested_work_is_flushed_when_the_outermost_work_ends():

@@ -12,8 +12,8 @@ import pysyncobj.syncobj as library
 import pytest
 
 from kvraft.consensus.interface import Role
-from kvraft.consensus.log import journal
-from kvraft.consensus.log.journal import NO_OP
+from kvraft.consensus.log import pickles
+from kvraft.consensus.log.pickles import NO_OP
 from kvraft.consensus.log.syncobj import (
     TESTED_SHA256,
     TESTED_VERSION,
@@ -122,10 +122,10 @@ def test_a_message_of_an_unknown_type_is_an_error(raw):
 
 @pytest.mark.parametrize("payload", [b"", b"x", b"\x00" * 300, b"y" * 70_000])
 def test_the_envelope_is_the_pickle_that_syncobj_reads(payload):
-    command = journal.wrap(payload)
+    command = pickles.wrap(payload)
     assert command[:1] == b"\x00"
     assert pickle.loads(command[1:]) == (0, (payload,))
-    assert bytes(journal.payload_of(command)) == payload
+    assert bytes(pickles.payload_of(command)) == payload
 
 
 def test_a_proposal_is_appended_at_the_next_tick_and_applied_once(raw):
@@ -133,7 +133,7 @@ def test_a_proposal_is_appended_at_the_next_tick_and_applied_once(raw):
     raw.core.propose(b"hello")
     assert raw.journal.last_index == 2
     raw.core.tick()
-    assert raw.journal.entries[-1].command == journal.wrap(b"hello")
+    assert raw.journal.entries[-1].command == pickles.wrap(b"hello")
     raw.core.majority_stored(3)
     raw.core.tick()
     assert raw.applied == [b"hello"]

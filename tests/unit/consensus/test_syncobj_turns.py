@@ -3,7 +3,7 @@
 import pysyncobj.syncobj as library
 import pytest
 
-from kvraft.consensus.log.journal import wrap
+from kvraft.consensus.log.pickles import wrap
 from kvraft.consensus.log.syncobj import NoPoller, UntestedLibraryError
 from kvraft.consensus.settings import Timing
 from tests.support.consensus.raw_syncobj import Raw, entries

@@ -9,8 +9,9 @@ import pytest
 
 from kvraft.consensus.interface import ANY_MEMBER, ProtocolError
 from kvraft.consensus.settings import Flow, Timing
-from kvraft.consensus.transport.framing import Address, PeerListenError, cause
+from kvraft.consensus.transport.sockets import PeerListenError, cause
 from kvraft.consensus.transport.tcp import PeerTransport
+from kvraft.net.address import Address
 from kvraft.problems import Code
 from tests.harness.relay import Cut, Relay
 from tests.harness.waiting import eventually

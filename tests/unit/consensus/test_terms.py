@@ -5,7 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvraft.consensus.interface import TermStart
-from kvraft.consensus.log.journal import STARTS_KEPT, Entry, first_difference, term_starts
+from kvraft.consensus.log.journal import STARTS_KEPT, first_difference, term_starts
+from kvraft.consensus.log.records import Entry
 
 
 def log(*terms, salt=b""):

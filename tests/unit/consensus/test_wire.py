@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from kvraft.consensus import messages
 from kvraft.consensus.interface import ProtocolError
-from kvraft.consensus.log import journal
-from kvraft.consensus.log.journal import Entry
+from kvraft.consensus.log import pickles
+from kvraft.consensus.log.records import Entry
 from kvraft.consensus.messages import Append, Message, SnapshotChunk
 
 u64 = st.integers(0, 2**64 - 1)
@@ -18,7 +18,7 @@ terms = st.integers(0, messages.TERM_MAX)
 
 
 def commands():
-    return st.one_of(st.just(journal.NO_OP), st.binary(max_size=300).map(journal.wrap))
+    return st.one_of(st.just(pickles.NO_OP), st.binary(max_size=300).map(pickles.wrap))
 
 
 @st.composite
@@ -115,15 +115,15 @@ def test_damage_is_a_protocol_error_or_another_message(message, data):
         (b"\x0a\x01" + bytes(9), "must be 10"),
         (messages.encode(Append(5, 1, 1, 1, 1, ()))[:-1] + b"\xff", "cannot hold"),
         (
-            messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.wrap(b"x"), 2, 4),))) + b"!",
+            messages.encode(Append(5, 1, 1, 1, 1, (Entry(pickles.wrap(b"x"), 2, 4),))) + b"!",
             "after its entries",
         ),
         (
-            messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.NO_OP, 2, 6),))),
+            messages.encode(Append(5, 1, 1, 1, 1, (Entry(pickles.NO_OP, 2, 6),))),
             "out-of-order entry of term 6",
         ),
         (
-            messages.encode(Append(5, 1, 1, 3, 1, (Entry(journal.NO_OP, 2, 2),))),
+            messages.encode(Append(5, 1, 1, 3, 1, (Entry(pickles.NO_OP, 2, 2),))),
             "out-of-order entry of term 2",
         ),
         (messages.encode(SnapshotChunk(5, 1, 1, 10, 12, 0, b"abc")), "exceeds the snapshot"),
@@ -141,6 +141,6 @@ def test_numbers_out_of_range_are_an_error_of_the_sender():
 
 
 def test_messages_contain_no_pickle():
-    data = messages.encode(Append(5, 1, 1, 1, 1, (Entry(journal.wrap(b"payload"), 2, 4),)))
+    data = messages.encode(Append(5, 1, 1, 1, 1, (Entry(pickles.wrap(b"payload"), 2, 4),)))
     assert data.endswith(b"payload")
     assert b"\x80\x05" not in data

@@ -38,6 +38,8 @@ from kvraft.core.format.commands import (
     Reason,
     Request,
     SessionOpen,
+)
+from kvraft.core.format.encoding import (
     decode_command,
     decode_entry,
     encode_command,

@@ -6,7 +6,6 @@ from struct import pack
 import pytest
 
 from kvraft.core.format.commands import (
-    ENTRY_VERSION,
     Acquire,
     Action,
     ActionKind,
@@ -33,6 +32,10 @@ from kvraft.core.format.commands import (
     SetInvariant,
     Txn,
     Update,
+)
+from kvraft.core.format.conditions import Clause, Not, Operator, Target
+from kvraft.core.format.encoding import (
+    ENTRY_VERSION,
     assemble_entry,
     decode_command,
     decode_entry,
@@ -40,7 +43,6 @@ from kvraft.core.format.commands import (
     encode_entry,
     members_in,
 )
-from kvraft.core.format.conditions import Clause, Not, Operator, Target
 from kvraft.core.format.layouts import INT64, CodecError, UnknownCommandError, layout
 from kvraft.core.format.results import (
     AcquireResult,

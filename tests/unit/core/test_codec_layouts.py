@@ -45,11 +45,10 @@ from kvraft.core.format.commands import (
     SetInvariant,
     Txn,
     Upgrade,
-    decode_command,
-    encode_command,
 )
 from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
 from kvraft.core.format.declarations import DECLARATIONS
+from kvraft.core.format.encoding import decode_command, encode_command
 from kvraft.core.format.etcd_commands import (
     EtcdDelete,
     EtcdOperation,

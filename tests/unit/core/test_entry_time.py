@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvraft.core.format.commands import Entry, Put, Request, encode_entry, entry_unix_ms
+from kvraft.core.format.commands import Entry, Put, Request
+from kvraft.core.format.encoding import encode_entry, entry_unix_ms
 from tests.support.core.states import apply_entry, bootstrapped
 
 UNIX_MS = 1_800_000_000_123

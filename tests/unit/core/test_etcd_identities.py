@@ -15,7 +15,8 @@ from kvraft.core.format.access_commands import (
     SetRole,
     Verb,
 )
-from kvraft.core.format.commands import As, Reason, Request, version_of
+from kvraft.core.format.commands import As, Reason, Request
+from kvraft.core.format.encoding import version_of
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.tables.access import CommonName, role_for_etcd, role_of_etcd
 from tests.support.core.access import ADA, ALICE, by, on_prefix, with_users

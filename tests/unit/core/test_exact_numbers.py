@@ -19,11 +19,9 @@ from kvraft.core.format.commands import (
     Txn,
     Update,
     Upgrade,
-    decode_command,
-    encode_command,
-    version_of,
 )
 from kvraft.core.format.conditions import All, Exact, Not
+from kvraft.core.format.encoding import decode_command, encode_command, version_of
 from kvraft.core.format.float_operands import with_floats
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import Refused, Replayed

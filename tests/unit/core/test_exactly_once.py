@@ -20,10 +20,9 @@ from kvraft.core.format.commands import (
     SetInvariant,
     Txn,
     Update,
-    decode_entry,
-    encode_entry,
 )
 from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.encoding import decode_entry, encode_entry
 from kvraft.core.format.results import (
     CasResult,
     LeaseResult,

@@ -7,15 +7,8 @@ import pytest
 
 from kvraft.core.checks.validation import validate
 from kvraft.core.format.access_commands import SetQuota
-from kvraft.core.format.commands import (
-    Delete,
-    GuardPrefix,
-    KeyRequestId,
-    Put,
-    Reason,
-    Request,
-    version_of,
-)
+from kvraft.core.format.commands import Delete, GuardPrefix, KeyRequestId, Put, Reason, Request
+from kvraft.core.format.encoding import version_of
 from kvraft.core.format.etcd_commands import EtcdLeaseGrant
 from kvraft.core.format.import_commands import ImportedKey, ImportKeys
 from kvraft.core.format.limits import IMPORTED_KEYS, RAISED_REVISION_MAX, ApplyLimits, RequestLimits

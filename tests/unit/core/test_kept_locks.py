@@ -12,10 +12,8 @@ from kvraft.core.format.commands import (
     Reason,
     Release,
     Request,
-    decode_command,
-    encode_command,
-    request_hash,
 )
+from kvraft.core.format.encoding import decode_command, encode_command, request_hash
 from kvraft.core.format.results import (
     GuardResult,
     Refused,

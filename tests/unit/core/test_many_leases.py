@@ -16,8 +16,8 @@ from kvraft.core.format.commands import (
     Reason,
     RenewLeases,
     SetLimits,
-    version_of,
 )
+from kvraft.core.format.encoding import version_of
 from kvraft.core.format.limits import LEASES_MAX, RENEWED_LEASES, RequestLimits
 from kvraft.core.format.results import SKIPPED, LimitsResult, RenewalResult
 from tests.support.core.access import ADA, ALICE, BOB, SETUP

@@ -4,7 +4,8 @@ import pytest
 
 from kvraft.core.checks.members import successor, with_addresses, with_learners, without
 from kvraft.core.checks.validation import validate
-from kvraft.core.format.commands import EMPTY_SLOT, Configure, Member, Peer, Reason, version_of
+from kvraft.core.format.commands import EMPTY_SLOT, Configure, Member, Peer, Reason
+from kvraft.core.format.encoding import version_of
 from kvraft.core.format.layouts import CodecError
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.snapshot import restored

@@ -5,8 +5,9 @@ from dataclasses import replace
 import pytest
 
 from kvraft.core.checks.validation import validate
-from kvraft.core.format.commands import Delete, DeleteRange, Put, Reason, Request, Txn, version_of
+from kvraft.core.format.commands import Delete, DeleteRange, Put, Reason, Request, Txn
 from kvraft.core.format.conditions import All, Not, Operator
+from kvraft.core.format.encoding import version_of
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import PutResult, Unmet
 from kvraft.replica.writes.traits import DIGESTED_KEYS_PER_COST_UNIT, EntryCosts

@@ -19,12 +19,9 @@ from kvraft.core.format.commands import (
     Request,
     SessionRequestId,
     Txn,
-    decode_command,
-    encode_command,
-    encode_known,
-    version_of,
 )
 from kvraft.core.format.conditions import Clause, Operator, Target
+from kvraft.core.format.encoding import decode_command, encode_command, encode_known, version_of
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import Replayed, has_succeeded
 from tests.support.core.access import ADA, ALICE, BOB, on_prefix, with_users

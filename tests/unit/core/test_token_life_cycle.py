@@ -21,7 +21,8 @@ from kvraft.core.format.access_commands import (
     RevokeToken,
     token_digest,
 )
-from kvraft.core.format.commands import As, Bootstrap, Entry, KeyRequestId, Reason, decode_entry
+from kvraft.core.format.commands import As, Bootstrap, Entry, KeyRequestId, Reason
+from kvraft.core.format.encoding import decode_entry
 from kvraft.core.format.layouts import U32, CodecError, sized
 from kvraft.core.format.limits import (
     CREDENTIALS_PER_USER,

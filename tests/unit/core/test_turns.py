@@ -20,8 +20,8 @@ from kvraft.core.format.commands import (
     Reason,
     Release,
     Request,
-    version_of,
 )
+from kvraft.core.format.encoding import version_of
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import AcquireResult, LockRequestState, ReleaseResult
 from kvraft.core.format.turns import TURN_MS, TURN_WAIT_MS, is_turn_name, turn_name

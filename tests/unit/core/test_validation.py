@@ -23,9 +23,8 @@ from kvraft.core.format.commands import (
     Reason,
     SetLimits,
     Upgrade,
-    decode_command,
-    encode_command,
 )
+from kvraft.core.format.encoding import decode_command, encode_command
 from kvraft.core.format.limits import ApplyLimits, RequestLimits
 from kvraft.core.format.versions import NEWEST_VERSION
 

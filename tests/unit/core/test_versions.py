@@ -25,11 +25,9 @@ from kvraft.core.format.commands import (
     Txn,
     Update,
     Upgrade,
-    decode_entry,
-    encode_entry,
-    version_of,
 )
 from kvraft.core.format.declarations import DECLARATIONS
+from kvraft.core.format.encoding import decode_entry, encode_entry, version_of
 from kvraft.core.format.layouts import UnknownCommandError
 from kvraft.core.format.limits import ApplyLimits
 from kvraft.core.format.results import (

@@ -13,7 +13,8 @@ import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
-from kvraft.config import ConfigError, load
+from kvraft.config import load
+from kvraft.config.values import ConfigError
 from kvraft.formats.pem import private_key
 from kvraft.net import cert_reload, tls
 from kvraft.net.cert_reload import CertificateReloader

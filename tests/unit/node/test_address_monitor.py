@@ -4,7 +4,7 @@ import asyncio
 import socket
 from contextlib import suppress
 
-from kvraft.consensus.transport.framing import Address
+from kvraft.net.address import Address
 from kvraft.node import address_monitor
 from kvraft.node.address_monitor import AddressMonitor
 from tests.harness.waiting import until

@@ -6,7 +6,7 @@ from unittest.mock import Mock, patch
 
 import pytest
 
-from kvraft.consensus.transport.framing import Outbox
+from kvraft.consensus.transport.plane import Outbox
 from kvraft.node.driver import Driver
 from kvraft.node.event_loop import ends_the_node
 from kvraft.node.memory import FreedMemory

@@ -7,7 +7,7 @@ from unittest import mock
 import pytest
 
 from kvraft.config import load
-from kvraft.consensus.transport.framing import Address
+from kvraft.net.address import Address
 from kvraft.net.listener import BindError
 from kvraft.node.listen_addresses import is_loopback_by_name, serves_only_here, without_ipv6
 from kvraft.node.server import owner_advice

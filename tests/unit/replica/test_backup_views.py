@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kvraft.core.format.commands import Entry, HashMarker, Put, Reason, encode_entry
+from kvraft.core.format.commands import Entry, HashMarker, Put, Reason
+from kvraft.core.format.encoding import encode_entry
 from kvraft.replica.backup_views import BackupAbortedError
 from kvraft.replica.limits import BACKUP_MEMORY_SHARE, ReplicaLimits
 from kvraft.replica.peer_messages import HashReport, decode

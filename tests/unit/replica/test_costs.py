@@ -34,9 +34,9 @@ from kvraft.core.format.commands import (
     SetInvariant,
     Txn,
     Update,
-    encode_command,
 )
 from kvraft.core.format.conditions import All, AnyOf, Clause, Not, Operator, Target
+from kvraft.core.format.encoding import encode_command
 from kvraft.core.format.etcd_commands import EtcdOperation
 from kvraft.core.machine import StateMachine
 from kvraft.replica.limits import ReplicaLimits

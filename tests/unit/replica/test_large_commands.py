@@ -5,7 +5,8 @@ from math import inf
 import pytest
 
 from kvraft.consensus.interface import Applying
-from kvraft.core.format.commands import Entry, Put, Reason, encode_entry
+from kvraft.core.format.commands import Entry, Put, Reason
+from kvraft.core.format.encoding import encode_entry
 from kvraft.core.format.etcd_commands import EtcdDelete
 from kvraft.core.format.versions import NEWEST_VERSION
 from kvraft.replica.limits import ReplicaLimits

@@ -3,7 +3,8 @@
 from dataclasses import replace
 
 from kvraft.consensus.interface import Role
-from kvraft.core.format.commands import Entry, Member, MemberDisk, Reason, Upgrade, encode_entry
+from kvraft.core.format.commands import Entry, Member, MemberDisk, Reason, Upgrade
+from kvraft.core.format.encoding import encode_entry
 from kvraft.core.format.versions import NEWEST_VERSION
 
 

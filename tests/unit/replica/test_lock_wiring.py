@@ -1,14 +1,7 @@
 """The replica passes changes of locks to streams and statistics."""
 
-from kvraft.core.format.commands import (
-    Attach,
-    Confirm,
-    Entry,
-    Outcome,
-    Reason,
-    Release,
-    encode_entry,
-)
+from kvraft.core.format.commands import Attach, Confirm, Entry, Outcome, Reason, Release
+from kvraft.core.format.encoding import encode_entry
 from kvraft.core.format.results import AcquireResult, LockRequestState
 from kvraft.problems import Code
 from kvraft.replica.outcomes import Answer, RequestFailure

@@ -16,8 +16,8 @@ from kvraft.core.format.commands import (
     Put,
     Reason,
     Request,
-    decode_entry,
 )
+from kvraft.core.format.encoding import decode_entry
 from kvraft.core.format.limits import RequestLimits
 from kvraft.core.format.results import CasResult, PutResult, Refused, Replayed
 from kvraft.replica.limits import ReplicaLimits

@@ -1,6 +1,7 @@
 """The replica passes changes and snapshots to watches."""
 
-from kvraft.core.format.commands import Delete, Entry, Put, Reason, encode_entry
+from kvraft.core.format.commands import Delete, Entry, Put, Reason
+from kvraft.core.format.encoding import encode_entry
 from kvraft.replica.streams.topics import Kind, WatchSpec
 from kvraft.replica.streams.watcher import Watcher
 

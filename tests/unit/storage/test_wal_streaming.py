@@ -5,7 +5,8 @@ from contextlib import closing
 
 import pytest
 
-from kvraft.consensus.log.journal import Journal, wrap
+from kvraft.consensus.log.journal import Journal
+from kvraft.consensus.log.pickles import wrap
 from kvraft.storage import recovery, segment
 from kvraft.storage.disk import OsDisk
 from kvraft.storage.errors import DamagedLog

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from itertools import combinations, permutations
 from typing import Final
 
-from kvraft.consensus.log.journal import payload_of
-from kvraft.core.format.commands import members_in
+from kvraft.consensus.log.pickles import payload_of
+from kvraft.core.format.encoding import members_in
 from kvraft_sim.cluster.node import SimulatedNode
 from kvraft_sim.runtime.disk import UNLIMITED_BYTES
 from kvraft_sim.runtime.network import UNLIMITED

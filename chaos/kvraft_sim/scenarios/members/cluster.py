@@ -4,10 +4,11 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import count
 
-from kvraft.consensus.log.journal import payload_of
+from kvraft.consensus.log.pickles import payload_of
 from kvraft.consensus.membership.addresses import Addresses
 from kvraft.core.checks.members import voters, with_learners, without
-from kvraft.core.format.commands import Bootstrap, Configure, Member, MemberDisk, members_in
+from kvraft.core.format.commands import Bootstrap, Configure, Member, MemberDisk
+from kvraft.core.format.encoding import members_in
 from kvraft.core.format.results import Refused
 from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.storage.directory import identity_of

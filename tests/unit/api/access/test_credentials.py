@@ -31,7 +31,8 @@ from kvraft.core.format.access_commands import (
     Verb,
     token_digest,
 )
-from kvraft.core.format.commands import As, Outcome, Put, Reason, encode_command
+from kvraft.core.format.commands import As, Outcome, Put, Reason
+from kvraft.core.format.encoding import encode_command
 from kvraft.core.format.limits import RequestLimits
 from kvraft.etcd import watch_pb2 as etcd_watch_pb2
 from kvraft.etcd import watch_pb2_grpc as etcd_watch_pb2_grpc

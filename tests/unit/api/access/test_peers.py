@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvraft.config import ConfigError, load
+from kvraft.config import load
+from kvraft.config.values import ConfigError
 from kvraft.core.checks.rights import NO_CREDENTIAL, AccessDenial
 from kvraft.core.format.access_commands import Grant, Verb
 from kvraft.core.format.commands import Reason

@@ -5,7 +5,8 @@ import zlib
 import pytest
 
 from kvraft.consensus.interface import EntriesGoneError
-from kvraft.core.format.commands import Entry, Put, encode_entry
+from kvraft.core.format.commands import Entry, Put
+from kvraft.core.format.encoding import encode_entry
 from kvraft.storage.backup_label import Label, label_of
 from kvraft.v1.cluster_pb2 import ReadLogRequest
 from tests.support.core.states import apply_entry
