@@ -1,4 +1,6 @@
-"""Escapes user-supplied text, so that it cannot control a terminal or forge a log line."""
+"""Formats values for messages. User-supplied text is escaped, so that it cannot control a terminal
+or forge a log line.
+"""
 
 from datetime import UTC, datetime, timedelta
 
@@ -21,3 +23,7 @@ def time_text(unix_ms: int) -> str:
     """Return a wall-clock time to the millisecond, in a form that `--at` accepts."""
     time = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=unix_ms)
     return time.isoformat("T", "milliseconds")
+
+
+def count_of_keys(number: int) -> str:
+    return f"{number} {'key' if number == 1 else 'keys'}"

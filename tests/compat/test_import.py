@@ -11,12 +11,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from kvraft.cli.data.migration import copying
-from kvraft.cli.data.migration.access import Access
-from kvraft.cli.data.migration.connection import Connection
-from kvraft.cli.data.migration.journal import JOURNALS
-from kvraft.cli.data.migration.reading import count_of, paged, range_of
 from kvraft.etcd import kv_pb2
+from kvraft.migration import copying
+from kvraft.migration.access import Access
+from kvraft.migration.connection import Connection
+from kvraft.migration.journal import JOURNALS
+from kvraft.migration.reading import count_of, paged, range_of
 from kvraft_client import Client
 from tests.compat.programs import LIMIT_S, endpoints_of, environment
 from tests.harness import tools

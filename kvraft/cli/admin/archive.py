@@ -18,9 +18,9 @@ from kvraft.cli.ui.durations import at_least
 from kvraft.cli.ui.exit_status import failure, print_stderr
 from kvraft.cli.ui.moments import moment_option
 from kvraft.cli.ui.options import Commands, Settings
-from kvraft.cli.ui.output import count_of_keys, print_json, spinner
+from kvraft.cli.ui.output import print_json, spinner
 from kvraft.formats.duration import milliseconds_in
-from kvraft.formats.printable import printable, time_text
+from kvraft.formats.printable import count_of_keys, printable, time_text
 from kvraft_client._text.moments import Moment, unix_ms_of
 lazy from kvraft.archive import replay
 lazy from kvraft.archive.check import check as check_timeline

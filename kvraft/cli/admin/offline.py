@@ -9,7 +9,7 @@ import click
 
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.exit_status import print_stderr
-from kvraft.cli.ui.output import count_of_keys
+from kvraft.formats.printable import count_of_keys
 lazy from kvraft.consensus.interface import ApplyError
 lazy from kvraft.core.omissions import Omissions, UnknownItemError
 lazy from kvraft.datadir import offline

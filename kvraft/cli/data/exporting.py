@@ -2,9 +2,10 @@
 
 import click
 
-from kvraft.cli.data.migration import options as etcd
+from kvraft.cli.etcd import options as etcd
 from kvraft.cli.ui.options import Commands, Settings
-lazy from kvraft.cli.data.migration import to_etcd as exporter
+lazy from kvraft.cli.etcd import to_etcd as exporter
+lazy from kvraft.migration.choices import Choices
 
 app = Commands()
 
@@ -54,5 +55,5 @@ def export(
     To export keys to a file, use `kvraft list -o json`.
     """
     access = (etcd_ca, etcd_cert, etcd_key, etcd_user, etcd_password_file)
-    choices = etcd.Choices(dry_run=dry_run, allow_open=allow_open, keep_journal=keep_journal)
+    choices = Choices(dry_run=dry_run, allow_open=allow_open, keep_journal=keep_journal)
     exporter.run(settings, etcd.EtcdOptions("--to-etcd", to_etcd, *access), choices)

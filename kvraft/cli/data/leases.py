@@ -11,15 +11,8 @@ from kvraft.cli.ui.arguments import fences_in, fences_option, idempotency_key_op
 from kvraft.cli.ui.durations import TIME, period_s
 from kvraft.cli.ui.exit_status import asking, note
 from kvraft.cli.ui.options import INT64_MAX, Commands, Settings
-from kvraft.cli.ui.output import (
-    bytes_json,
-    count_of_keys,
-    lease_json,
-    print_done,
-    print_json,
-    print_table,
-)
-from kvraft.formats.printable import printable
+from kvraft.cli.ui.output import bytes_json, lease_json, print_done, print_json, print_table
+from kvraft.formats.printable import count_of_keys, printable
 from kvraft_client._results.leases import LeaseDescription, LeaseGrant, LeaseSummary
 from kvraft_client.errors import LeaseNotFound
 

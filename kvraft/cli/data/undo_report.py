@@ -7,8 +7,8 @@ from typing import Any
 import click
 
 from kvraft.cli.data.watch import time_text
-from kvraft.cli.ui.output import bytes_json, count_of_keys, print_lines, print_table
-from kvraft.formats.printable import printable
+from kvraft.cli.ui.output import bytes_json, print_lines, print_table
+from kvraft.formats.printable import count_of_keys, printable
 lazy from kvraft_client import Event, UndoResult
 
 SHOWN_KEYS = 10

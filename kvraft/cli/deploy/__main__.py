@@ -14,7 +14,7 @@ from kvraft.cli.deploy.kubernetes_api import Api
 from kvraft.cli.deploy.restore import check, stage
 from kvraft.cli.deploy.site import DeployError
 from kvraft.cli.ui.exit_status import print_stderr
-from kvraft.cli.ui.output import count_of_keys
+from kvraft.formats.printable import count_of_keys
 from kvraft_client.errors import KvraftError
 
 CA_STEPS = {

@@ -6,7 +6,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from kvraft.cli.ui.exit_status import print_stderr
-from kvraft.cli.ui.output import count_of_keys, progress_bar
+from kvraft.cli.ui.output import progress_bar
+from kvraft.formats.printable import count_of_keys
 
 LINE_S = 5.0
 """Interval between the progress lines that replace the bar if stderr is not a terminal."""

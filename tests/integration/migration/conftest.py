@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from kvraft.cli.data.migration import from_etcd
-from kvraft.cli.data.migration.access import etcd_access
+from kvraft.cli.etcd import from_etcd
+from kvraft.cli.etcd.access import etcd_access
 from kvraft.etcd.permission_pb2 import Permission
 from tests.support.nodes.migration_stores import PATIENT, running_store
 from tests.support.processes.command_line import kvraft

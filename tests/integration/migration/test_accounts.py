@@ -5,8 +5,8 @@ from functools import partial
 
 import pytest
 
-from kvraft.cli.data.migration import imported_accounts
 from kvraft.etcd.permission_pb2 import Permission
+from kvraft.migration import imported_accounts
 from tests.support.nodes.migration_stores import PATIENT, refusal
 from tests.support.processes.command_line import kvraft
 

@@ -5,9 +5,9 @@ from itertools import count
 
 import pytest
 
-from kvraft.cli.data.migration import copying
-from kvraft.cli.data.migration.journal import JOURNALS
-from kvraft.cli.data.migration.reading import count_of
+from kvraft.migration import copying
+from kvraft.migration.journal import JOURNALS
+from kvraft.migration.reading import count_of
 from tests.support.nodes.migration_stores import PATIENT, killed_after, running_store
 from tests.support.processes.command_line import kvraft
 
@@ -135,7 +135,7 @@ def test_what_etcd_cannot_hold_is_named(source, target):
 @pytest.mark.tier("release")
 def test_an_export_that_is_killed_after_any_write_is_finished_later(monkeypatch):
     monkeypatch.setattr(copying, "OPERATIONS", 2)
-    monkeypatch.setattr("kvraft.cli.data.migration.accounts.token_urlsafe", str)  # saves the hash
+    monkeypatch.setattr("kvraft.migration.accounts.token_urlsafe", str)  # saves the hash
     for writes in count(1):
         with running_store() as source, running_store() as target:
             source.put(ABC)

@@ -5,9 +5,10 @@ from itertools import islice
 
 import pytest
 
-from kvraft.cli.data.migration import batching, copying, leases, revision_map, to_etcd
-from kvraft.cli.data.migration.connection import Connection
+from kvraft.cli.etcd.to_etcd import VERSIONS_LOST
 from kvraft.etcd import kv_pb2
+from kvraft.migration import batching, copying, leases, revision_map, to_etcd
+from kvraft.migration.connection import Connection
 from tests.support.nodes.migration_stores import PATIENT, ranks, refusal, visible
 from tests.support.processes.command_line import kvraft
 
@@ -221,7 +222,7 @@ def test_a_lease_that_was_granted_again_with_another_ttl_is_refused(run, request
 def test_an_export_keeps_the_order_of_creation_with_its_ties(export, source, target):
     put_together(source, [b"tie/%d" % number for number in range(128)])
 
-    assert to_etcd.VERSIONS_LOST in export("--dry-run").stderr.splitlines()[0]
+    assert VERSIONS_LOST in export("--dry-run").stderr.splitlines()[0]
     assert shown(export())["not_kept"] == ["versions", "modification_order"]
     assert ranks(target.entries(), "create_revision") == ranks(source.entries(), "create_revision")
 

@@ -8,13 +8,13 @@ from operator import attrgetter
 
 from kvraft.api.etcd.services import EtcdServices
 from kvraft.api.services import Services
-from kvraft.cli.data.migration.access import Access
-from kvraft.cli.data.migration.connection import Connection
-from kvraft.cli.data.migration.journal import JOURNALS
-from kvraft.cli.data.migration.reading import range_of
 from kvraft.etcd import kv_pb2
 from kvraft.etcd.permission_pb2 import Permission
 from kvraft.frontends.grpc.server import Nghttp2Server
+from kvraft.migration.access import Access
+from kvraft.migration.connection import Connection
+from kvraft.migration.journal import JOURNALS
+from kvraft.migration.reading import range_of
 from kvraft.node.in_memory import MemoryNode
 from kvraft_client import Client
 from tests.harness.waiting import until

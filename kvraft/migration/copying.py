@@ -5,20 +5,18 @@ from contextlib import contextmanager
 from itertools import groupby
 from operator import attrgetter
 
-from kvraft.cli.data.batches import batches
-from kvraft.cli.data.migration.batching import (
+from kvraft.formats.printable import count_of_keys
+from kvraft.migration.batches import batches
+from kvraft.migration.batching import (
     NESTED_KEYS,
     import_request,
     revision_batches,
     transaction,
 )
-from kvraft.cli.data.migration.comparison import Action, Comparison, Order, Step
-from kvraft.cli.data.migration.connection import CopyFailed, Unanswered
-from kvraft.cli.data.migration.journal import OPERATIONS
-from kvraft.cli.data.migration.plan import Plan, make_plan
-from kvraft.cli.ui.exit_status import INTERRUPTED, failure
-from kvraft.cli.ui.output import count_of_keys
-from kvraft.cli.ui.progress import progress
+from kvraft.migration.comparison import Action, Comparison, Order, Step
+from kvraft.migration.connection import CopyFailed, Unanswered
+from kvraft.migration.journal import OPERATIONS
+from kvraft.migration.plan import Plan, make_plan
 from kvraft_client.errors import KvraftError, OutcomeUnknown
 
 IMPORTED_AT_ONCE = 500
@@ -27,6 +25,16 @@ ROUNDS = 3
 """Maximum rounds of writing and verifying. A lease that expires in the target after the plan was
 made deletes keys, which the next round restores.
 """
+
+
+class CopyStopped(Exception):  # noqa: N818 - beside CopyFailed
+    """A copy has failed or was interrupted after it began to write. The message gives its
+    progress, and says how to resume it.
+    """
+
+    def __init__(self, text: str, *, is_interrupted: bool, is_outcome_unknown: bool) -> None:
+        super().__init__(text)
+        self.is_interrupted, self.is_outcome_unknown = is_interrupted, is_outcome_unknown
 
 
 class Copier:
@@ -60,22 +68,19 @@ class Copier:
 
     @contextmanager
     def resumable(self, command: str) -> Iterator[None]:
-        """If the block fails or is interrupted, print the progress and how to resume."""
+        """Raise CopyStopped if the block fails or is interrupted."""
         try:
             yield
         except (CopyFailed, KvraftError, KeyboardInterrupt) as error:
-            why, status = str(error), 1
-            if isinstance(error, KeyboardInterrupt):
-                why, status = "interrupted", INTERRUPTED
-            elif isinstance(error, OutcomeUnknown) or (
-                isinstance(error, Unanswered) and self._is_writing
-            ):
-                status = 3
-            raise failure(
+            is_interrupted = isinstance(error, KeyboardInterrupt)
+            why = "interrupted" if is_interrupted else str(error)
+            raise CopyStopped(
                 f"the {command} stopped after loading {self._loaded} of "
                 f"{count_of_keys(self._plan.puts)}, and is not verified: {why}; run the command "
                 f"again to finish the {command}",
-                status,
+                is_interrupted=is_interrupted,
+                is_outcome_unknown=isinstance(error, OutcomeUnknown)
+                or (isinstance(error, Unanswered) and self._is_writing),
             ) from error
 
     def _write(self, plan: Plan) -> None:
@@ -84,7 +89,7 @@ class Copier:
         gone = [it for it in plan.writes if it.source is None or it.action is Action.RECREATE]
         puts = plan.writes[plan.deletes :]
         values = comparison.source.values(each.source for each in puts if each.source)
-        with progress("copying", len(gone) + len(puts)) as advance:
+        with comparison.reporter.progress("copying", len(gone) + len(puts)) as advance:
             self._transact((it._replace(source=None, rank=0) for it in gone), values, advance)
             if comparison.order is Order.REVISIONS:
                 self._import(puts, values, advance)

@@ -6,14 +6,14 @@ from enum import IntEnum
 from secrets import token_urlsafe
 from typing import Any, NamedTuple
 
-from kvraft.cli.data.migration.access import Login
-from kvraft.cli.data.migration.connection import Connection, CopyFailed, Rejected, concurrently
-from kvraft.cli.data.migration.journal import Journal
 from kvraft.core.format.access_commands import ROOT
 from kvraft.core.format.etcd_commands import bounds
 from kvraft.core.format.prefixes import prefix_end
 from kvraft.etcd.permission_pb2 import Permission, UserAddOptions
 from kvraft.formats.printable import printable
+from kvraft.migration.access import Login
+from kvraft.migration.connection import Connection, CopyFailed, Rejected, concurrently
+from kvraft.migration.journal import Journal
 from kvraft_client.access import Grant
 
 _ALL = b"\0"

@@ -7,7 +7,9 @@ from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from typing import Self
 
-from kvraft.cli.data.migration.connection import (
+from kvraft.etcd import kv_pb2
+from kvraft.formats.printable import printable
+from kvraft.migration.connection import (
     LEASE_EXISTS,
     PERMISSION_DENIED,
     Connection,
@@ -15,10 +17,8 @@ from kvraft.cli.data.migration.connection import (
     Rejected,
     concurrently,
 )
-from kvraft.cli.data.migration.reading import Entry
-from kvraft.cli.ui.exit_status import note
-from kvraft.etcd import kv_pb2
-from kvraft.formats.printable import printable
+from kvraft.migration.reading import Entry
+from kvraft.migration.reporter import Reporter
 from kvraft_client._results.leases import LeaseSummary
 
 POLL_S = 0.1
@@ -44,14 +44,16 @@ class SourceLeases:
         """The granted TTL in seconds of each lease that existed when it was looked up."""
         self._ended: set[int] = set()
 
-    def add_all(self) -> None:
+    def add_all(self, reporter: Reporter) -> None:
         """List all leases, including those without keys, which their holders still renew."""
         try:
             self._listed = set(self._source.lease_ids())
         except Rejected as error:
             if error.text != PERMISSION_DENIED:
                 raise
-            note("leases without keys are not copied, because this user may not list leases")
+            reporter.note(
+                "leases without keys are not copied, because this user may not list leases"
+            )
             return
         self._look_up(self._listed - self._in_kvraft.keys())
 

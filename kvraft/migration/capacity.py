@@ -2,11 +2,11 @@
 
 from collections.abc import Iterator, Sequence
 
-from kvraft.cli.data.migration.comparison import Comparison, Order, Step
-from kvraft.cli.data.migration.plan import Keys, Plan
-from kvraft.cli.data.migration.reading import Entry
-from kvraft.cli.ui.output import count_of_keys
 from kvraft.core.format.limits import Amounts, RequestLimits
+from kvraft.formats.printable import count_of_keys
+from kvraft.migration.comparison import Comparison, Order, Step
+from kvraft.migration.plan import Keys, Plan
+from kvraft.migration.reading import Entry
 from kvraft.replica.disk_estimate import disk_size, planned_snapshot_bytes
 from kvraft.replica.limits import KEY_BYTES, ReplicaLimits, log_memory_bytes
 from kvraft_client._config.connection import DEFAULT_TIMEOUT_S

@@ -2,13 +2,12 @@
 
 from dataclasses import dataclass, field
 
-from kvraft.cli.data.migration.batching import untied
-from kvraft.cli.data.migration.comparison import OWN_PREFIX, Action, Comparison, Kind, Order, Step
-from kvraft.cli.data.migration.connection import PERMISSION_DENIED, Rejected
-from kvraft.cli.data.migration.journal import JOURNALS
-from kvraft.cli.data.migration.reading import count_of
-from kvraft.cli.ui.progress import progress
 from kvraft.formats.printable import printable
+from kvraft.migration.batching import untied
+from kvraft.migration.comparison import OWN_PREFIX, Action, Comparison, Kind, Order, Step
+from kvraft.migration.connection import PERMISSION_DENIED, Rejected
+from kvraft.migration.journal import JOURNALS
+from kvraft.migration.reading import count_of
 
 LISTED = 100
 """Maximum number of keys of one kind that `-o json` lists."""
@@ -66,7 +65,7 @@ class Plan:
         """The keys that another client has written, and whose version this pass would lower."""
         self.writes: list[Step] = []
         """The steps that write, without values: the deletions, and then the puts by `rank`."""
-        with progress(label, comparison.source.count) as advance:
+        with comparison.reporter.progress(label, comparison.source.count) as advance:
             for step in comparison.steps(advance):
                 self._add(step)
         self.writes.sort(key=lambda step: (step.source is not None, step.rank))

@@ -2,18 +2,18 @@
 
 from typing import NamedTuple
 
-from kvraft.cli.data.migration.comparison import Comparison
-from kvraft.cli.data.migration.connection import (
+from kvraft.core.format.limits import REVISION_LEAP
+from kvraft.etcd import migration_pb2
+from kvraft.migration.comparison import Comparison
+from kvraft.migration.connection import (
     COMPACTED,
     FUTURE,
     PERMISSION_DENIED,
     Connection,
     Rejected,
 )
-from kvraft.cli.data.migration.plan import Plan
-from kvraft.cli.data.migration.reading import range_of
-from kvraft.core.format.limits import REVISION_LEAP
-from kvraft.etcd import migration_pb2
+from kvraft.migration.plan import Plan
+from kvraft.migration.reading import range_of
 from kvraft_client.errors import KvraftError
 lazy from kvraft_client import Client
 

@@ -4,12 +4,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import groupby
 from operator import attrgetter
 
-from kvraft.cli.data.batches import BYTES
-from kvraft.cli.data.migration.comparison import Step
-from kvraft.cli.data.migration.journal import OPERATIONS
-from kvraft.cli.data.migration.revision_map import RevisionMap
 from kvraft.core.format.limits import IMPORTED_KEYS, RequestLimits
 from kvraft.etcd import kv_pb2, migration_pb2
+from kvraft.migration.batches import BYTES
+from kvraft.migration.comparison import Step
+from kvraft.migration.journal import OPERATIONS
+from kvraft.migration.revision_map import RevisionMap
 
 TIED_KEYS = IMPORTED_KEYS - 1
 TIED_BYTES = RequestLimits().key_bytes + RequestLimits().value_bytes

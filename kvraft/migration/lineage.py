@@ -6,10 +6,10 @@ The cluster ID does not prove that, because all etcd clusters with default setti
 from collections.abc import Iterator
 from itertools import islice
 
-from kvraft.cli.data.migration.connection import COMPACTED, Connection, Rejected, concurrently
-from kvraft.cli.data.migration.journal import JOURNALS, Journal, Record
-from kvraft.cli.data.migration.reading import Entry, Source, paged, paired, range_of
 from kvraft.etcd import kv_pb2
+from kvraft.migration.connection import COMPACTED, Connection, Rejected, concurrently
+from kvraft.migration.journal import JOURNALS, Journal, Record
+from kvraft.migration.reading import Entry, Source, paged, paired, range_of
 
 WITNESSES = 32
 """The number of previously copied keys that are checked against the source's history."""

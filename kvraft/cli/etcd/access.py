@@ -2,43 +2,22 @@
 
 import os
 import sys
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from getpass import getpass
 
 import click
 import grpc
 
-from kvraft.cli.data.migration.options import EtcdOptions
+from kvraft.cli.etcd.options import EtcdOptions
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.options import Settings, endpoints_of
+from kvraft.migration.access import Access, Login
 from kvraft_client._config.connection import configure
 from kvraft_client._config.credential import credential_of, read_secret
 from kvraft_client._config.endpoint_list import addresses_in, scheme_of
 from kvraft_client.errors import InvalidRequest
 
 SAFE_WAYS = "--etcd-password-file or $ETCDCTL_PASSWORD"
-
-
-@dataclass(frozen=True, slots=True)
-class Login:
-    user: str
-    password: str = field(repr=False)
-
-
-@dataclass(frozen=True, slots=True)
-class Access:
-    """How to reach a store that serves etcd's API."""
-
-    name: str
-    """The store's name in messages."""
-    endpoints: Sequence[str]
-    credentials: grpc.ChannelCredentials | None = None
-    login: Login | None = None
-    metadata: Sequence[tuple[str, str]] = field(default=(), repr=False)
-    token: str | None = field(default=None, repr=False)
-    renew_token: Callable[[], str | None] | None = None
-    """Returns the token to use after `token` was refused, for example because it expired."""
 
 
 def kvraft_access(settings: Settings) -> Access:

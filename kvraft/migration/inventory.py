@@ -2,11 +2,11 @@
 
 from collections.abc import Iterable, Sequence
 
-from kvraft.cli.data.migration.accounts import Fact, role_facts, user_facts
 from kvraft.core.format.access_commands import ROOT
 from kvraft.core.tables.access import role_for_etcd, role_of_etcd
 from kvraft.etcd.permission_pb2 import Permission
 from kvraft.formats.printable import printable
+from kvraft.migration.accounts import Fact, role_facts, user_facts
 from kvraft_client.errors import KvraftError
 lazy from kvraft_client import Client
 lazy from kvraft_client.access import Role, User

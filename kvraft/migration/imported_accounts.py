@@ -3,8 +3,12 @@
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 
-from kvraft.cli.data.migration.access import Login
-from kvraft.cli.data.migration.accounts import (
+from kvraft.core.checks.access_validation import access_refusal
+from kvraft.core.format.access_commands import ROOT, AddUser, Grant, SetRole, Verb
+from kvraft.core.format.limits import ROLE_BYTES, ROLES, ROLES_PER_USER, USERS, RequestLimits
+from kvraft.core.tables.access import role_for_etcd
+from kvraft.migration.access import Login
+from kvraft.migration.accounts import (
     AccountPlan,
     Accounts,
     Fact,
@@ -12,12 +16,8 @@ from kvraft.cli.data.migration.accounts import (
     described,
     read_accounts,
 )
-from kvraft.cli.data.migration.comparison import Comparison
-from kvraft.cli.data.migration.connection import PERMISSION_DENIED, Rejected
-from kvraft.core.checks.access_validation import access_refusal
-from kvraft.core.format.access_commands import ROOT, AddUser, Grant, SetRole, Verb
-from kvraft.core.format.limits import ROLE_BYTES, ROLES, ROLES_PER_USER, USERS, RequestLimits
-from kvraft.core.tables.access import role_for_etcd
+from kvraft.migration.comparison import Comparison
+from kvraft.migration.connection import PERMISSION_DENIED, Rejected
 lazy from kvraft_client import Client
 
 

@@ -11,11 +11,11 @@ from collections.abc import Sequence
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from kvraft.cli.data.migration.connection import PERMISSION_DENIED, Connection, CopyFailed, Rejected
-from kvraft.cli.data.migration.reading import Entry, Source, paged, range_of
-from kvraft.cli.data.migration.revision_map import RevisionMap
 from kvraft.etcd import kv_pb2, migration_pb2
 from kvraft.formats.printable import printable
+from kvraft.migration.connection import PERMISSION_DENIED, Connection, CopyFailed, Rejected
+from kvraft.migration.reading import Entry, Source, paged, range_of
+from kvraft.migration.revision_map import RevisionMap
 
 JOURNALS = b"kvraft/migration/"
 """The key prefix of all migration journals. Keys under this prefix are never copied."""

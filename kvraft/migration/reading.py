@@ -4,10 +4,10 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import NamedTuple
 
-from kvraft.cli.data.batches import batches
-from kvraft.cli.data.migration.connection import COMPACTED, Connection, CopyFailed, Rejected
-from kvraft.cli.ui.output import count_of_keys
 from kvraft.etcd import kv_pb2
+from kvraft.formats.printable import count_of_keys
+from kvraft.migration.batches import batches
+from kvraft.migration.connection import COMPACTED, Connection, CopyFailed, Rejected
 
 PAGE_BYTES = 4 << 20
 """The intended size of a page. etcd limits only the number of keys, so that number adapts."""

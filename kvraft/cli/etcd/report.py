@@ -2,14 +2,28 @@
 
 from collections.abc import Sequence
 
-from kvraft.cli.data.migration.accounts import Accounts
-from kvraft.cli.data.migration.comparison import Comparison, Order
-from kvraft.cli.data.migration.plan import Plan
-from kvraft.cli.ui.exit_status import note, print_stderr
-from kvraft.cli.ui.output import bytes_json, count_of_keys
+from click.exceptions import Exit
+
+from kvraft.cli.ui.exit_status import INTERRUPTED, failure, note, print_stderr
+from kvraft.cli.ui.output import bytes_json
+from kvraft.cli.ui.progress import progress
+from kvraft.formats.printable import count_of_keys
+from kvraft.migration.accounts import Accounts
+from kvraft.migration.comparison import Comparison, Order
+from kvraft.migration.copying import CopyStopped
+from kvraft.migration.plan import Plan
+from kvraft.migration.reporter import Reporter
 
 NAMED = 20
 """Maximum number of names in a message. `-o json` lists all of them."""
+REPORTER = Reporter(note, progress)
+
+
+def stopped(error: CopyStopped) -> Exit:
+    """Print why a copy has stopped, and return the exception that ends the command."""
+    if error.is_interrupted:
+        return failure(str(error), INTERRUPTED)
+    return failure(str(error), 3 if error.is_outcome_unknown else 1)
 
 
 def _properties(comparison: Comparison, plan: Plan, accounts: Accounts) -> dict[str, bool]:

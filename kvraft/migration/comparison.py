@@ -7,11 +7,12 @@ from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
 
-from kvraft.cli.data.migration.connection import Connection
-from kvraft.cli.data.migration.journal import JOURNALS, Journal
-from kvraft.cli.data.migration.leases import SourceLeases
-from kvraft.cli.data.migration.options import Choices
-from kvraft.cli.data.migration.reading import Entry, Source, paged, paired, range_of
+from kvraft.migration.choices import Choices
+from kvraft.migration.connection import Connection
+from kvraft.migration.journal import JOURNALS, Journal
+from kvraft.migration.leases import SourceLeases
+from kvraft.migration.reading import Entry, Source, paged, paired, range_of
+from kvraft.migration.reporter import Reporter
 
 OWN_PREFIX = b"kvraft/"
 """The prefix under which kvraft's client and CLI store run records, schedules and elections."""
@@ -83,9 +84,11 @@ class Comparison:
         journal: Journal,
         choices: Choices,
         leases: SourceLeases,
+        *,
+        reporter: Reporter,
     ) -> None:
         self.source, self.target, self.journal, self.choices = source, target, journal, choices
-        self.leases, self.order = leases, Order.QUEUES
+        self.leases, self.reporter, self.order = leases, reporter, Order.QUEUES
         self.detached_until = 0
         """The keys that were created up to this source revision are copied without short leases."""
         self.detached = 0

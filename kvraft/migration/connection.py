@@ -11,9 +11,9 @@ from typing import Any, Self, cast
 import grpc
 from google.protobuf.message import Message
 
-from kvraft.cli.data.migration.access import Access
 from kvraft.core.format.limits import RENEWED_LEASES
 from kvraft.etcd import auth_pb2, kv_pb2, lease_pb2, migration_pb2
+from kvraft.migration.access import Access
 from kvraft_client._config.connection import DEFAULT_TIMEOUT_S
 from kvraft_client._wire.grpc_errors import failure_from
 from kvraft_client.errors import KvraftError

@@ -3,14 +3,15 @@
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
-from kvraft.cli.data.migration.access import Access
-from kvraft.cli.data.migration.comparison import Comparison
-from kvraft.cli.data.migration.connection import Connection, CopyFailed
-from kvraft.cli.data.migration.journal import Journal
-from kvraft.cli.data.migration.leases import LeaseKeeper, SourceLeases
-from kvraft.cli.data.migration.lineage import forget_doubtful_records
-from kvraft.cli.data.migration.options import Choices, EtcdOptions
-from kvraft.cli.data.migration.reading import Source, count_of
+from kvraft.migration.access import Access
+from kvraft.migration.choices import Choices
+from kvraft.migration.comparison import Comparison
+from kvraft.migration.connection import Connection, CopyFailed
+from kvraft.migration.journal import Journal
+from kvraft.migration.leases import LeaseKeeper, SourceLeases
+from kvraft.migration.lineage import forget_doubtful_records
+from kvraft.migration.reading import Source, count_of
+from kvraft.migration.reporter import Reporter
 from kvraft_client._policy.failures import OLDER_NODE
 from kvraft_client.errors import KvraftError
 lazy from kvraft_client import Client
@@ -35,28 +36,33 @@ def begin(
     kv: Client,
     source: Connection,
     target: Connection,
-    options: EtcdOptions,
     choices: Choices,
     *,
+    etcd_option: str,
+    reporter: Reporter,
     metadata: Sequence[tuple[str, str]] = (),
 ) -> Comparison:
-    """Choose the revision to copy, and read the journal. `metadata` is sent with every write."""
+    """Choose the revision to copy, and read the journal.
+
+    `etcd_option` names the source of etcd's addresses in messages. `metadata` is sent with every
+    write.
+    """
     count_of(target, choices.prefix)
     keys = Source(source, choices.prefix)
     if source.cluster_id == target.cluster_id:
         raise CopyFailed(
-            f"{options.option} and --endpoints name the same cluster: {_direction(options)}"
+            f"{etcd_option} and --endpoints name the same cluster: {_direction(etcd_option)}"
         )
-    leases = SourceLeases(source, _leases_of(kv, options))
+    leases = SourceLeases(source, _leases_of(kv, etcd_option))
     journal = Journal(keys, target, metadata)
     forget_doubtful_records(keys, target, journal)
-    comparison = Comparison(keys, target, journal, choices, leases)
+    comparison = Comparison(keys, target, journal, choices, leases, reporter=reporter)
     if not choices.prefix:
-        comparison.leases.add_all()
+        comparison.leases.add_all(reporter)
     return comparison
 
 
-def _leases_of(kv: Client, options: EtcdOptions) -> list[LeaseSummary]:
+def _leases_of(kv: Client, etcd_option: str) -> list[LeaseSummary]:
     """Return kvraft's leases. Raise CopyFailed if `kv` reaches etcd instead."""
     try:
         return list(kv.leases.list())
@@ -64,8 +70,8 @@ def _leases_of(kv: Client, options: EtcdOptions) -> list[LeaseSummary]:
         if error.reason != OLDER_NODE:
             raise
         # The store has answered a call of etcd's API, but lacks kvraft's API.
-        raise CopyFailed(f"--endpoints names an etcd cluster: {_direction(options)}") from error
+        raise CopyFailed(f"--endpoints names an etcd cluster: {_direction(etcd_option)}") from error
 
 
-def _direction(options: EtcdOptions) -> str:
-    return f"give etcd's addresses to {options.option}, and kvraft's to --endpoints"
+def _direction(etcd_option: str) -> str:
+    return f"give etcd's addresses to {etcd_option}, and kvraft's to --endpoints"
