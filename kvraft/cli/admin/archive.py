@@ -12,7 +12,7 @@ from typing import Any
 import click
 from click.exceptions import Exit
 
-from kvraft.cli.admin.snapshots import backup_target, write_backup
+from kvraft.cli.admin.snapshots import backup_target, transfer_s, write_backup
 from kvraft.cli.ui.arguments import path_of
 from kvraft.cli.ui.durations import at_least
 from kvraft.cli.ui.exit_status import failure, print_stderr
@@ -23,9 +23,9 @@ from kvraft.formats.duration import milliseconds_in
 from kvraft.formats.printable import count_of_keys, printable, time_text
 from kvraft_client._text.moments import Moment, unix_ms_of
 lazy from kvraft.archive import replay
+lazy from kvraft.archive.archiver import Archiver, locked
 lazy from kvraft.archive.check import check as check_timeline
 lazy from kvraft.archive.timeline import only_timeline
-lazy from kvraft.cli.admin.archiver import Archiver, locked
 lazy from kvraft.storage.disk import OsDisk
 lazy from kvraft.storage.errors import StorageError
 
@@ -87,7 +87,9 @@ def run(settings: Settings, directory: Path, *, keep: float) -> None:
     with archive_errors(), locked(OsDisk(), str(directory)), suppress(KeyboardInterrupt):
         while True:
             with settings.client(discover=True) as kv:
-                Archiver(kv, OsDisk(), str(directory), keep).run()
+                Archiver(
+                    kv, OsDisk(), str(directory), keep, report=print_stderr, transfer_s=transfer_s
+                ).run()
             print_stderr("warning: the endpoints now belong to another cluster")
 
 

@@ -13,8 +13,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from kvraft.cli.deploy import kubernetes_api
-from kvraft.cli.deploy.site import DeployError
+from kvraft.deploy import kubernetes_api
+from kvraft.deploy.site import DeployError
 
 DISCONNECT = None
 

@@ -10,8 +10,8 @@ import pytest
 import yaml
 from kubernetes_validate.utils import ValidationError, latest_version, validate
 
-from kvraft.cli.deploy.restore import STAGED
 from kvraft.config import load, misspelt
+from kvraft.deploy.restore import STAGED
 from kvraft.node.server import REMOVED_STATUS
 from tests.harness.commands import captured
 from tests.harness.paths import ROOT

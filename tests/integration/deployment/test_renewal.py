@@ -8,10 +8,10 @@ from unittest.mock import Mock
 import pytest
 import trustme
 
-from kvraft.cli.admin.voters import voter_problem
-from kvraft.cli.deploy import certificates, renewal
-from kvraft.cli.deploy.compose import LIFETIME, Compose
-from kvraft.cli.deploy.site import DeployError
+from kvraft.deploy import certificates, renewal
+from kvraft.deploy.compose import LIFETIME, Compose
+from kvraft.deploy.site import DeployError
+from kvraft.deploy.voters import voter_problem
 from kvraft.net.x509_fields import certificates_in
 from kvraft_client.errors import Unavailable
 from tests.harness.cluster import Cluster
@@ -66,7 +66,7 @@ def test_certificates_are_renewed_once_under_the_same_ca(issued, days, is_due):
 
 def test_the_certificates_of_release_0_5_are_renewed_when_due(tmp_path, monkeypatch):
     code = (
-        "from pathlib import Path; from kvraft.cli.deploy.compose import Compose; "
+        "from pathlib import Path; from kvraft.deploy.compose import Compose; "
         "Compose(Path.cwd()).before()"
     )
     subprocess.run(
@@ -130,14 +130,14 @@ def test_the_lifetime_is_configurable(issued, monkeypatch):
     assert (found.end - found.begin, found.is_ca) == (timedelta(minutes=3), False)
 
 
-def test_the_loop_outlasts_errors_and_logs_each_once(issued, capsys):
+def test_the_loop_outlasts_errors_and_logs_each_once(issued, caplog):
     def run(project):
         make_site = Mock(side_effect=[DeployError("no API"), DeployError("no API"), project])
         with pytest.raises(KeyboardInterrupt):
             renewal.run(make_site, Mock(side_effect=[None, None, KeyboardInterrupt]))
 
     assert changed_by(run, issued(300)) == RENEWED
-    assert capsys.readouterr().err.count("no API") == 1
+    assert caplog.text.count("no API") == 1
 
 
 def test_nodes_that_start_with_expired_certificates_say_so_and_recover(issued, tmp_path):

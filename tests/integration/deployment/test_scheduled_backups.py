@@ -6,8 +6,8 @@ import subprocess
 import pytest
 import yaml
 
-from kvraft.cli.deploy import backup_claim
-from kvraft.cli.deploy.site import DeployError
+from kvraft.deploy import backup_claim
+from kvraft.deploy.site import DeployError
 from tests.harness.paths import ROOT
 from tests.harness.tools import require
 

@@ -5,6 +5,7 @@ part of the release, and Helm never stores, reverts or deletes them. The hook `b
 setup, the admin pod carries it out, and the hook `after` waits for the result.
 """
 
+import logging
 import re
 import time
 from base64 import b64decode, b64encode
@@ -13,10 +14,9 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
-from kvraft.cli.admin.voters import best_informed
-from kvraft.cli.deploy import backup_claim, certificates, chart_checks, setup
-from kvraft.cli.deploy.kubernetes_api import Api, Object
-from kvraft.cli.deploy.site import (
+from kvraft.deploy import backup_claim, certificates, chart_checks, setup
+from kvraft.deploy.kubernetes_api import Api, Object
+from kvraft.deploy.site import (
     CLIENT_PORT,
     INITIAL_MEMBERS,
     MAX_MEMBERS,
@@ -26,7 +26,9 @@ from kvraft.cli.deploy.site import (
     Site,
     wait,
 )
-from kvraft.cli.ui.exit_status import print_stderr
+from kvraft.deploy.voters import best_informed
+
+logger = logging.getLogger(__name__)
 
 SET: Final = "statefulsets/kvraft"
 NAME_LABEL: Final = "app.kubernetes.io/name"
@@ -204,7 +206,7 @@ class Kubernetes(Site):
         wait(self._start_pods)
         if self._values["restore"] and "restore" in self.read("setup"):
             wait(partial(self._starting_pod, 1))
-            print_stderr("the nodes wait for a backup")
+            logger.info("the nodes wait for a backup")
             return
         wait(self._unfinished_setup)
         self._deliver_to_admin()
@@ -214,7 +216,7 @@ class Kubernetes(Site):
         wait(self._add_members)
         wait(self._unready_admin)
         self.deliver()
-        print_stderr("all pods are up to date, and all voters are ready")
+        logger.info("all pods are up to date, and all voters are ready")
 
     def _check_claims(self, *, is_install: bool) -> None:
         if is_install and self._values["restore"]:
@@ -311,7 +313,7 @@ class Kubernetes(Site):
         else:
             done = self._api.request("DELETE", path, options, GONE_OR_CHANGED)
         if done:
-            print_stderr(f"replacing {pod.name}")
+            logger.info("replacing %s", pod.name)
         return bool(done)
 
     def _start_pods(self) -> str | None:
@@ -390,7 +392,7 @@ class Kubernetes(Site):
             return f"{name} is terminating"
         with self.connect() as kv:
             kv.remove_member(name, allow_removed=True)
-        print_stderr(f"{name} is no longer a member; its claim is kept")
+        logger.info("%s is no longer a member; its claim is kept", name)
         return None
 
     def _add_members(self) -> str | None:

@@ -1,6 +1,7 @@
 """A minimal client of the Kubernetes API, for a pod with a service account."""
 
 import json
+import logging
 import os
 import re
 import ssl
@@ -11,8 +12,9 @@ from http.client import HTTPException, HTTPSConnection
 from pathlib import Path
 from typing import Any, Final
 
-from kvraft.cli.deploy.site import POLL_S, DeployError
-from kvraft.cli.ui.exit_status import print_stderr
+from kvraft.deploy.site import POLL_S, DeployError
+
+logger = logging.getLogger(__name__)
 
 Object = dict[str, Any]
 ACCOUNT: Final = Path("/var/run/secrets/kubernetes.io/serviceaccount")
@@ -78,7 +80,7 @@ class Api:
                 if time.monotonic() >= end:
                     raise DeployError(f"gave up after {RETRY_S:g} s: {error}") from error
                 if str(error) != shown:
-                    print_stderr(f"retrying: {error}")
+                    logger.warning("retrying: %s", error)
                 shown = str(error)
             time.sleep(POLL_S)
 

@@ -1,5 +1,6 @@
 """What the deployment steps need from Kubernetes or Compose, and how the steps wait."""
 
+import logging
 import tempfile
 import time
 from abc import ABC, abstractmethod
@@ -8,12 +9,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from kvraft.cli.admin.voters import certificate_problem, voter_problem
-from kvraft.cli.ui.exit_status import print_stderr
+from kvraft.deploy.voters import certificate_problem, voter_problem
 from kvraft.platforms import lock_file
 from kvraft_client import Client
 from kvraft_client._results.cluster import NodeStatus
 from kvraft_client.errors import OutcomeUnknown, Unavailable, UpgradePending
+
+logger = logging.getLogger(__name__)
 
 Secret = Mapping[str, str]
 """The text of a secret's files, by file name."""
@@ -45,7 +47,7 @@ def wait(obstacle: Callable[[], str | None], limit_s: float = WAIT_S) -> None:
         if time.monotonic() >= end:
             raise DeployError(f"gave up after {limit_s:g} s: {reason}")
         if reason != shown:
-            print_stderr(f"waiting: {reason}")
+            logger.info("waiting: %s", reason)
         shown = reason
         time.sleep(POLL_S)
 

@@ -19,8 +19,6 @@ from kvraft import platforms
 from kvraft.archive.bases import Bases, prune
 from kvraft.archive.recorder import Recorder
 from kvraft.archive.timeline import Timeline, is_timeline, timeline_path, timeline_paths
-from kvraft.cli.admin.snapshots import transfer_s
-from kvraft.cli.ui.exit_status import print_stderr
 from kvraft.formats.printable import time_text
 from kvraft.storage.disk import TEMPORARY, Disk
 from kvraft.storage.errors import DamagedFile, DiskFailed, DiskFull, StorageError
@@ -75,8 +73,8 @@ class _DivergedError(StorageError):
 class _Failures:
     """Reports the start and the end of a series of failures."""
 
-    def __init__(self, task: str) -> None:
-        self._task, self.count = task, 0
+    def __init__(self, task: str, report: Callable[[str], None]) -> None:
+        self._task, self._report, self.count = task, report, 0
         self._kind: object = None
         self._reported_at = -inf
 
@@ -85,11 +83,11 @@ class _Failures:
         reason = getattr(error, "reason", None)
         if (type(error), reason) != self._kind or time.monotonic() >= self._reported_at + REPEAT_S:
             self._kind, self._reported_at = (type(error), reason), time.monotonic()
-            print_stderr(f"warning: cannot {self._task}, and will try again: {_cause(error)}")
+            self._report(f"warning: cannot {self._task}, and will try again: {_cause(error)}")
 
     def succeeded(self) -> None:
         if self.count:
-            print_stderr(f"the archiver can {self._task} again")
+            self._report(f"the archiver can {self._task} again")
         self.count, self._kind = 0, None
 
 
@@ -107,14 +105,25 @@ def _cause(error: Exception) -> str:
 class Archiver:
     """Archives the one cluster that a client reaches."""
 
-    def __init__(self, kv: Client, disk: Disk, directory: str, keep_s: float) -> None:
+    def __init__(
+        self,
+        kv: Client,
+        disk: Disk,
+        directory: str,
+        keep_s: float,
+        *,
+        report: Callable[[str], None],
+        transfer_s: Callable[[Client], float],
+    ) -> None:
+        """`report` shows one line, and `transfer_s` returns the time limit of a base's download."""
+        self._report, self._transfer_s = report, transfer_s
         self._kv, self._caller = kv, kv._caller
         self._disk, self._directory, self._keep_ms = disk, directory, int(keep_s * 1000)
         self._id = secrets.randbits(63)
         self._stopping = threading.Event()
         self._bases: Bases | None = None
         self._recorder: Recorder | None = None
-        self._on_damage: Callable[[str], None] = cache(lambda it: print_stderr(f"warning: {it}"))
+        self._on_damage: Callable[[str], None] = cache(lambda it: report(f"warning: {it}"))
         self._cluster_id = self._cluster_ms = 0
         """The time of the last page that agreed with the timeline; 0 before the first."""
 
@@ -133,7 +142,8 @@ class Archiver:
     # -- the log
 
     def _follow(self) -> None:
-        reading, writing = _Failures("read the log"), _Failures("write to the archive")
+        reading = _Failures("read the log", self._report)
+        writing = _Failures("write to the archive", self._report)
         try:
             while True:
                 is_last, pause_s = self._stopping.is_set(), RETRY_S
@@ -177,7 +187,7 @@ class Archiver:
         recorder = Recorder(timeline, cluster_id)
         self._recorder, self._bases = recorder, Bases(recorder, self._keep_ms)
         start = f", after log entry {recorder.index}" if recorder.index else ""
-        print_stderr(f"archiving cluster {cluster_id:016x} in {timeline.path}{start}")
+        self._report(f"archiving cluster {cluster_id:016x} in {timeline.path}{start}")
 
     def _call(self, request: ReadLogRequest, failures: int) -> ReadLogResponse:
         request.archiver_id, config = self._id, self._caller.config
@@ -207,7 +217,7 @@ class Archiver:
         recorder.add(page, end_file=is_last)
         if is_gap:
             since = f" ({time_text(unix_ms)})" if unix_ms else ""
-            print_stderr(
+            self._report(
                 f"warning: the archive has a gap after log entry {index}{since}, because the nodes "
                 "have dropped the next entries; no later time can be restored before a new base"
             )
@@ -228,7 +238,8 @@ class Archiver:
     # -- the bases
 
     def _maintain(self) -> None:
-        taking, pruning = _Failures("store a base"), _Failures("delete old files")
+        taking = _Failures("store a base", self._report)
+        pruning = _Failures("delete old files", self._report)
         base_at = prune_at = -inf
         is_resumed = False
         while not self._stopping.wait(POLL_S):
@@ -261,9 +272,9 @@ class Archiver:
         bases.require_room()
         path, request = f"{self._directory}/{DOWNLOAD}", SnapshotRequest(with_history=True)
         retry_s = self._caller.config.timeout_s
-        download_backup(self._caller, request, path, transfer_s(self._kv), retry_s)
+        download_backup(self._caller, request, path, self._transfer_s(self._kv), retry_s)
         base = bases.adopt(path)
-        print_stderr(
+        self._report(
             f"stored the base {base.path}: {base.size} bytes, revision {base.revision}, as of "
             f"{time_text(base.unix_ms)}"
         )

@@ -4,13 +4,15 @@ The renewal reads and writes only secrets, so it also works when expired certifi
 from forming a quorum.
 """
 
+import logging
 import time
 from collections.abc import Callable
 from typing import Final, NoReturn
 
-from kvraft.cli.deploy import certificates
-from kvraft.cli.deploy.site import DeployError, Site
-from kvraft.cli.ui.exit_status import print_stderr
+from kvraft.deploy import certificates
+from kvraft.deploy.site import DeployError, Site
+
+logger = logging.getLogger(__name__)
 
 POLL_S: Final = 10.0
 """Allows several attempts in the last third of the shortest lifetime. The loop polls, because one
@@ -33,6 +35,6 @@ def run(make_site: Callable[[], Site], sleep: Callable[[float], None] = time.sle
             lines = [f"error: cannot renew certificates: {error}; retrying every {POLL_S:g} s"]
         for line in lines:
             if line not in shown:
-                print_stderr(line)
+                logger.warning("%s", line)
         shown = lines
         sleep(POLL_S)

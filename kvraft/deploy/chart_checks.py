@@ -4,10 +4,10 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from kvraft.cli.deploy.kubernetes_api import Object, quantity
-from kvraft.cli.deploy.site import DeployError
 from kvraft.config.table import SETTINGS, GrpcServerKind
 from kvraft.config.values import ConfigError
+from kvraft.deploy.kubernetes_api import Object, quantity
+from kvraft.deploy.site import DeployError
 
 Values = Mapping[str, Any]
 _MACRO: Final = re.compile(

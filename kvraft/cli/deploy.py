@@ -1,19 +1,20 @@
 """`kvraft-deploy`: the deployment steps of the Helm chart and of the secured Compose project."""
 
 import json
+import logging
 import os
 import sys
 from argparse import ArgumentParser, Namespace
 from collections.abc import Sequence
 from pathlib import Path
 
-from kvraft.cli.deploy import admin_pod, certificates, renewal, setup
-from kvraft.cli.deploy.compose import Compose
-from kvraft.cli.deploy.kubernetes import Kubernetes
-from kvraft.cli.deploy.kubernetes_api import Api
-from kvraft.cli.deploy.restore import check, stage
-from kvraft.cli.deploy.site import DeployError
 from kvraft.cli.ui.exit_status import print_stderr
+from kvraft.deploy import admin_pod, certificates, renewal, setup
+from kvraft.deploy.compose import Compose
+from kvraft.deploy.kubernetes import Kubernetes
+from kvraft.deploy.kubernetes_api import Api
+from kvraft.deploy.restore import check, stage
+from kvraft.deploy.site import DeployError
 from kvraft.formats.printable import count_of_keys
 from kvraft_client.errors import KvraftError
 
@@ -22,6 +23,13 @@ CA_STEPS = {
     "switch": certificates.switch_ca,
     "retire": certificates.retire_ca,
 }
+
+
+class _Printer(logging.Handler):
+    """Prints the steps' log records like the command's own messages."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        print_stderr(record.getMessage())
 
 
 def _parser() -> ArgumentParser:
@@ -90,6 +98,9 @@ def _change_credentials(given: Namespace, site: Kubernetes | Compose) -> None:
 
 
 def main(arguments: Sequence[str]) -> int:
+    steps = logging.getLogger("kvraft.deploy")
+    steps.handlers = [_Printer()]
+    steps.setLevel(logging.INFO)
     try:
         _run(_parser().parse_args(arguments))
     except (DeployError, KvraftError, OSError) as error:

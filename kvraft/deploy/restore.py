@@ -13,11 +13,11 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import BinaryIO, Final
 
-from kvraft.cli.deploy.site import DeployError
 from kvraft.config.values import CLOCK_OFFSET, ConfigError
 from kvraft.core.format.access_commands import Mode
 from kvraft.core.snapshot import restored
 from kvraft.datadir.open_disk import read_backup
+from kvraft.deploy.site import DeployError
 from kvraft.replica.cluster.restores import clock_problem
 from kvraft.storage.directory import identity_of
 from kvraft.storage.disk import OsDisk

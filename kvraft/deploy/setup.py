@@ -7,16 +7,18 @@ first node's recovery token, with which the setup creates the users. That file i
 `retired`, and deleted once the node no longer accepts the token.
 """
 
+import logging
 import os
 from pathlib import Path
 from typing import Final, Literal
 
-from kvraft.cli.admin.voters import certificate_problem
-from kvraft.cli.deploy.site import STATUS_S, Site, wait
-from kvraft.cli.ui.exit_status import print_stderr
+from kvraft.deploy.site import STATUS_S, Site, wait
+from kvraft.deploy.voters import certificate_problem
 from kvraft.formats.tokens import new_token
 from kvraft_client import Client
 from kvraft_client.errors import InvalidRequest, Unauthenticated
+
+logger = logging.getLogger(__name__)
 
 USERS: Final = {"admin": "kvraft-admin", "backup": "kvraft-backup"}
 """Maps the name of each token secret to the user that owns the token."""
@@ -57,7 +59,7 @@ def finish(site: Site) -> None:
     if "retired" in steps:
         _await_recovery_token(site, steps["retired"], is_accepted=False)
         site.write("setup", {})
-        print_stderr("access control is on, and the recovery token is no longer valid")
+        logger.info("access control is on, and the recovery token is no longer valid")
 
 
 def rotate_token(site: Site, name: str) -> None:
@@ -84,7 +86,7 @@ def _revoke_others(kv: Client, name: str, kept: int) -> None:
     for each in user.tokens:
         if each.label == LABEL and each.id != kept:
             kv.access.revoke_token(each.id)
-            print_stderr(f"token {each.id} of {user.name} is revoked")
+            logger.info("token %s of %s is revoked", each.id, user.name)
 
 
 def _await_recovery_token(site: Site, token: str, *, is_accepted: bool) -> None:
@@ -153,5 +155,5 @@ def _is_valid(site: Site, name: str) -> bool:
 def _store_token(site: Site, kv: Client, name: str) -> int:
     made = kv.access.create_token(USERS[name], label=LABEL)
     site.write(name, {"token": made.secret})
-    print_stderr(f"the secret {name} holds token {made.id} of {USERS[name]}")
+    logger.info("the secret %s holds token %s of %s", name, made.id, USERS[name])
     return made.id

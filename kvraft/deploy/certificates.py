@@ -5,6 +5,7 @@ certificate (`ca.pem`), the CA that will replace it (`next.pem`), and the certif
 trusted (`trusted.crt`).
 """
 
+import logging
 import os
 import re
 import secrets
@@ -21,8 +22,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from kvraft.cli.deploy.site import CLIENT_PORT, PEER_PORT, STATUS_S, DeployError, Secret, Site, wait
-from kvraft.cli.ui.exit_status import print_stderr
+from kvraft.deploy.site import CLIENT_PORT, PEER_PORT, STATUS_S, DeployError, Secret, Site, wait
 from kvraft.formats import pem as pem_files
 from kvraft.net.revocation import Revocations, revocation_lists
 from kvraft.net.tls import handshake_error
@@ -34,6 +34,8 @@ from kvraft.net.x509_fields import (
     is_covered,
     summary_of,
 )
+
+logger = logging.getLogger(__name__)
 
 PORTS: Final = {"client": CLIENT_PORT, "peer": PEER_PORT}
 CA_DAYS: Final = 3_650
@@ -67,7 +69,7 @@ def provide(site: Site) -> None:
             _issue(site, port)
     renew_due(site, compare_names=True)
     for warning in expiry_warnings(site):
-        print_stderr(warning)
+        logger.warning("%s", warning)
 
 
 def renew_due(site: Site, *, compare_names: bool = False) -> None:
@@ -88,7 +90,7 @@ def renew_due(site: Site, *, compare_names: bool = False) -> None:
                 site.write(f"{port}-tls", {**kept, **_new_certificate(site, port)})
                 renewed.append(port)
     if renewed:
-        print_stderr(f"renewed the nodes' certificates for these ports: {', '.join(renewed)}")
+        logger.info("renewed the nodes' certificates for these ports: %s", ", ".join(renewed))
         site.deliver()
 
 

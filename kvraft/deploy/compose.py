@@ -12,8 +12,8 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import Final
 
-from kvraft.cli.deploy import certificates, setup
-from kvraft.cli.deploy.site import (
+from kvraft.deploy import certificates, setup
+from kvraft.deploy.site import (
     CLIENT_PORT,
     INITIAL_MEMBERS,
     MAX_MEMBERS,

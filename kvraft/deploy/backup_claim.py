@@ -4,12 +4,14 @@ The admin pod mounts the claim for backups, and could not start while it is unbo
 `before` therefore binds that claim first, and fails if it cannot.
 """
 
+import logging
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from kvraft.cli.deploy.kubernetes_api import Api, quantity
-from kvraft.cli.deploy.site import DeployError, wait
-from kvraft.cli.ui.exit_status import print_stderr
+from kvraft.deploy.kubernetes_api import Api, quantity
+from kvraft.deploy.site import DeployError, wait
+
+logger = logging.getLogger(__name__)
 
 CONSUMER: Final = "replicasets/kvraft-backup-volume/scale"
 """Its pod mounts the claim, because most storage classes bind a claim only for a scheduled pod."""
@@ -76,7 +78,9 @@ def _provide(api: Api, wanted: _Claim, size: str, kind: str) -> bool:
                 f"cannot expand the claim {name} to {size}: {error}; set {value}.size={present}"
             ) from error
     elif growth < 0:  # not refused, so that a rollback works after an expansion
-        print_stderr(f"the claim {name} keeps its size of {present}, because volumes cannot shrink")
+        logger.info(
+            "the claim %s keeps its size of %s, because volumes cannot shrink", name, present
+        )
     return True
 
 

@@ -4,16 +4,18 @@ The setup runs here, because deployment tools may delay a hook until all pods ar
 include applications that need the store.
 """
 
+import logging
 import time
 from collections.abc import Callable
 from threading import Thread
 from typing import Final, NoReturn
 
-from kvraft.cli.deploy import renewal
-from kvraft.cli.deploy.kubernetes import Kubernetes
-from kvraft.cli.deploy.site import DeployError
-from kvraft.cli.ui.exit_status import print_stderr
+from kvraft.deploy import renewal
+from kvraft.deploy.kubernetes import Kubernetes
+from kvraft.deploy.site import DeployError
 from kvraft_client.errors import KvraftError
+
+logger = logging.getLogger(__name__)
 
 POLL_S: Final = 5.0
 """A hook can plan a setup while this pod runs, to replace the administrator's lost token."""
@@ -29,6 +31,6 @@ def run(make_site: Callable[[], Kubernetes]) -> NoReturn:
         try:
             make_site().finish_setup()
         except (DeployError, KvraftError, OSError) as error:
-            print_stderr(f"error: {error}; retrying in {POLL_S:g} s")
+            logger.warning("error: %s; retrying in %g s", error, POLL_S)
         time.sleep(POLL_S)
     raise DeployError("the renewal of certificates has crashed, so this container restarts")
