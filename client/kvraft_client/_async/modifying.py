@@ -15,7 +15,6 @@ from kvraft_client._policy.margins import Margins, TimeLimit
 from kvraft_client._policy.turns import CROWD, TURN_S, Turn, rival_pause_s, turn_wait_s
 from kvraft_client._results.keys import Entry
 from kvraft_client._wire.fences import FenceLike, check_fence_given
-from kvraft_client._wire.quoting import current_value
 from kvraft_client._wire.requests import ECHO_BYTES, NOT_GIVEN, Data, NotGiven, as_bytes, as_key
 from kvraft_client._wire.responses import optional_entry
 from kvraft_client._wire.rpc import COMPARE_AND_SET
@@ -29,6 +28,7 @@ from kvraft_client.errors import (
 lazy from kvraft_client._async.commit_lock import RESPONSE_S, CommitLock, LockLike
 lazy from kvraft_client._async.lock_wait import LockWait
 lazy from kvraft_client._results.writes import CasResult, ModifyResult
+lazy from kvraft_client._wire.quoting import current_value
 
 Change = Callable[[bytes | None], Data | None]
 """A function that maps the current value (None if absent) to the new value, or to None to leave the

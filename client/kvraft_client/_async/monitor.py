@@ -19,8 +19,8 @@ from kvraft_client._async.redial import NodeSearch
 from kvraft_client._backends.client_state import ClientState
 from kvraft_client._policy.failures import OLDER_NODE, OTHER_CLUSTER, Failure
 from kvraft_client._process import telemetry
-from kvraft_client._wire.grpc_errors import failure_from
 from kvraft_client._wire.rpc import STATUS, Method
+lazy from kvraft_client._wire.grpc_errors import failure_from
 
 _LOG = logging.getLogger("kvraft_client")
 

@@ -10,8 +10,8 @@ from kvraft_client._backends import threads as backend
 from kvraft_client._backends.client_state import ClientState
 from kvraft_client._config.connection import CLOSE_TIMEOUT_S
 from kvraft_client._policy.failures import Failure, Outcome
-from kvraft_client._wire.grpc_errors import failure_from
 from kvraft_client._wire.pipeline import CallFailed
+lazy from kvraft_client._wire.grpc_errors import failure_from
 
 
 class AttemptError(Exception):

@@ -14,8 +14,8 @@ from kvraft_client._config.credential import Credential
 from kvraft_client._policy.failures import Failure, Outcome
 from kvraft_client._policy.links import SLOW_REQUEST_S
 from kvraft_client._policy.retry import Attempts
-from kvraft_client._wire.grpc_errors import failure_from
 from kvraft_client._wire.rpc import LOGIN
+lazy from kvraft_client._wire.grpc_errors import failure_from
 
 
 class Login:
