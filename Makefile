@@ -29,14 +29,13 @@ partition: ## partition a temporary cluster, and check that there is no split br
 
 # Each part has its own pytest process. With xdist, every worker would collect all the tests, which
 # takes half a minute in a new clone. The parts should take about equally long.
-NODES := tests/readme chaos
-CLIENT := tests/unit/client
+NODES := tests/manual chaos
 # The client's tests mostly wait, so they take two parts.
-CLIENT_1 := $(wildcard $(CLIENT)/test_client_[a-l]*.py)
-CLIENT_2 := $(CLIENT) $(addprefix --ignore ,$(CLIENT_1))
-SERVER := tests/unit/api tests/unit/frontends tests/unit/cli
-SIMULATOR := tests/simulation tests/property
-REST := tests $(addprefix --ignore ,$(NODES) $(CLIENT) $(SERVER) $(SIMULATOR))
+CLIENT_1 := tests/client/_async
+CLIENT_2 := tests/client --ignore $(CLIENT_1)
+SERVER := tests/api tests/frontends tests/cli
+SIMULATOR := tests/simulation tests/consensus tests/core
+REST := tests $(addprefix --ignore ,$(NODES) tests/client $(SERVER) $(SIMULATOR))
 test: ## run the linters, the fast tests of every layer and the README's examples (2 minutes)
 	@scripts/bootstrap.sh dev
 	@exec $(BIN)/python scripts/run_tests.py nodes="--tier test $(NODES)" \
@@ -82,10 +81,12 @@ frameworks: ## test the integrations against real web servers and PostgreSQL
 	@$(BIN)/pytest -q -n 3 --dist loadfile tests/frameworks
 
 # Random input would make the coverage vary. Tracing slows the tests down, hence the timeout.
+# The comparisons with the model and the tests at full size would take too long.
+UNTRACED := *_model model_mutants non_interference bounded_work lock_bounds shortened_outcomes snapshot_history
 coverage: ## check that the tests cover every branch of kvraft/core
 	@scripts/bootstrap.sh dev
 	@$(BIN)/pytest -q --timeout 1200 -m "not hypothesis" --cov --cov-report=term \
-		tests/unit/core tests/exhaustive/property/test_core_large.py tests/test_transcripts.py
+		tests/core $(UNTRACED:%='--ignore-glob=*/test_%.py')
 
 platforms: ## run mypy for macOS and Windows
 	@scripts/bootstrap.sh dev

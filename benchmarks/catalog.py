@@ -66,7 +66,7 @@ PARTS = _SPEED | _SIZE
 """The parts that run in rounds."""
 TESTS = {
     "large-delete": "tests/compat/test_large_delete.py",
-    "undo": "tests/integration/client/test_undo_at_scale.py",
+    "undo": "tests/client/_async/test_undo_at_scale.py",
     "kubernetes": "tests/compat/test_kubernetes_scale.py",
 }
 """The parts that are long tests, which print their own figures."""

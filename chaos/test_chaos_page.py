@@ -29,8 +29,8 @@ STATUS = {"--negative": 1}
 def shown():
     """The commands of the page, in order, but for those against a cluster of one's own.
 
-    `tests/test_docs_chaos.py` runs these, with stand-ins for the operator's programs.
-    `tests/integration/testing_tools/test_drills.py` runs the drills.
+    `tests/manual/test_docs_chaos.py` runs these, with stand-ins for the operator's programs.
+    `tests/chaos/drills/test_drills.py` runs the drills.
     """
     blocks = re.findall(r"^```console\n(.*?)^```", PAGE, flags=re.MULTILINE | re.DOTALL)
     lines = "".join(blocks).replace("\\\n", "").splitlines()

@@ -1,6 +1,6 @@
 """Run `make lint` and several pytest processes in parallel, and report them as one run.
 
-Each argument names a part and its arguments for pytest, as in `core="tests/unit/core -x"`.
+Each argument names a part and its arguments for pytest, as in `core="tests/core -x"`.
 """
 
 import json

@@ -48,7 +48,7 @@ def parts_of(files: Sequence[str], seed: int) -> dict[str, Part]:
         "calls": pytest_part("slow", "chaos/test_idempotency.py", KVRAFT_CALLS="100000"),
         "fuzz": pytest_part(
             "slow",
-            "tests/exhaustive/frontends/test_fuzz.py",
+            "tests/frontends/grpc/nghttp2/test_fuzz.py",
             KVRAFT_FUZZ_SECONDS="300",
             KVRAFT_FUZZ_SEED=str(seed),
         ),

@@ -6,42 +6,42 @@ cd "$(dirname "$0")/.."
 
 # The tests of the code that calls the libraries: grpcio and protobuf; h11 and prometheus-client; click, rich and lark.
 of_libraries="
-tests/integration/client/test_client_forks.py
-tests/integration/tooling/test_protos.py::test_the_generated_code_runs_without_a_warning
-tests/unit/frontends/grpc/test_server.py
-tests/unit/node/loop
-tests/exhaustive/client/test_client_late_loop.py
-tests/unit/client/test_client_network.py
-tests/unit/client/test_client_pipeline.py
-tests/unit/client/test_client_threads_of_grpc.py
-tests/unit/client/test_client_watch.py
-tests/unit/frontends/http/test_calls.py
-tests/exhaustive/frontends/test_http_connection.py
-tests/unit/frontends/http/test_metrics.py
-tests/unit/cli/test_cli_conditions.py
-tests/unit/cli/test_cli_help.py
-tests/unit/cli/test_cli_tls_variables.py
-tests/unit/cli/test_cli_users_text.py
+tests/client/_process/test_forks.py
+tests/tooling/test_protos.py::test_the_generated_code_runs_without_a_warning
+tests/frontends/grpc/test_server.py
+tests/node/loop
+tests/client/_async/test_late_loop.py
+tests/client/_backends/test_injected_runtime.py
+tests/client/_backends/test_pipeline.py
+tests/client/_backends/test_grpc_threads.py
+tests/client/_async/test_watch.py
+tests/frontends/http/test_calls.py
+tests/frontends/http/test_connection.py
+tests/frontends/http/test_metrics.py
+tests/cli/data/test_conditions.py
+tests/cli/ui/test_help.py
+tests/cli/ui/test_tls_variables.py
+tests/cli/test_text_escaping.py
 "
 # The chaos harness opens gRPC channels of its own: a partition test, and the fixture `kvraft_cluster`.
 of_chaos="
 chaos/test_partition.py::test_every_node_is_probed_and_minorities_refuse
-tests/integration/testing_tools/test_plugin.py::test_each_documented_method_has_its_effect
-tests/integration/tooling/test_chaos_extra.py
+tests/test_pytest_plugin.py::test_each_documented_method_has_its_effect
+tests/tooling/test_chaos_extra.py
 "
 # The environments that the manual names: gevent, APScheduler, Celery, OpenTelemetry, and the web frameworks and servers.
 of_frameworks="
 tests/frameworks/test_gevent.py
 tests/frameworks/test_schedulers_beside_the_originals.py
-tests/frameworks/in_memory/test_apscheduler.py
-tests/frameworks/in_memory/test_apscheduler_names.py
-tests/frameworks/in_memory/test_celery_beat.py
-tests/frameworks/in_memory/test_idempotency_celery.py
+tests/client/_scheduling/test_apscheduler.py
+tests/client/_scheduling/test_apscheduler_names.py
+tests/client/_scheduling/test_celery_beat.py
+tests/client/idempotency/test_celery.py
 tests/frameworks/test_celery_time_limit.py
 tests/frameworks/test_opentelemetry.py
-tests/frameworks/in_memory/test_frameworks_page.py
-tests/frameworks/in_memory/test_idempotency_deployments.py
-tests/frameworks/in_memory/test_middleware_page.py
+tests/manual/test_frameworks_page.py
+tests/client/idempotency/test_deployments.py
+tests/manual/test_middleware_page.py
 tests/frameworks/test_middleware_servers.py::test_a_request_is_handled_once_wherever_its_connection_is_cut
 "
 

@@ -1,4 +1,4 @@
-"""What holds for every test: how Hypothesis runs, Ctrl-C, asyncio, and the garbage collector."""
+"""The settings of Hypothesis, Ctrl-C, asyncio and the garbage collector, and common fixtures."""
 
 import asyncio
 import gc
@@ -12,6 +12,8 @@ from tests.harness.dependencies import OF_TEST_EXTRA, require_modules
 require_modules(*OF_TEST_EXTRA)
 
 from hypothesis import HealthCheck, settings  # noqa: E402 - after the check
+
+from tests.support.processes.clusters import *  # noqa: E402, F403 - fixtures
 
 # How long an example took says more of the machine than of our code.
 # If the variable CI is set, Hypothesis uses its own profile instead, with 100 examples.

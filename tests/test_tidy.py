@@ -65,7 +65,7 @@ def test_no_module_imports_a_test_or_a_conftest() -> None:
     )
     importers = [name_of(path) for path in ours() if pattern.search(path.read_text())]
 
-    assert importers == ["tests/unit/node/loop/test_uvloop.py"]
+    assert importers == ["tests/node/loop/test_uvloop.py"]
 
 
 def test_there_are_no_todos_and_no_unexplained_suppressions() -> None:

@@ -21,11 +21,11 @@ INSTRUMENTED = [Path(sys.executable).with_name("opentelemetry-instrument"), sys.
 LIMIT_S = 120
 CALLS = ["lock.acquire", "watch", "update", "lock.release", "get"]
 CLIENT_TESTS = (
-    "tests/exhaustive/client/test_client_cluster_name.py",
-    "tests/unit/client/test_client_network.py",
-    "tests/unit/client/test_client_pipeline_replies.py",
-    "tests/unit/client/test_client_watch.py",
-    "tests/frameworks/in_memory/test_settings.py",
+    "tests/client/_config/test_cluster_name.py",
+    "tests/client/_backends/test_injected_runtime.py",
+    "tests/client/_backends/test_pipeline_replies.py",
+    "tests/client/_async/test_watch.py",
+    "tests/client/test_settings.py",
 )
 """The client's tests that cover each kind of gRPC call."""
 

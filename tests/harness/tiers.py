@@ -1,9 +1,11 @@
 """A pytest plugin that assigns each test to one tier, and selects the tests to run.
 
-A tier has the name of the make target that runs it. A test has the tier of its directory, unless
-it has the marker `tier(NAME)`, or the marker `long`, which stands for the tier `soak`.
+A tier has the name of the make target that runs it. A test belongs to the tier `test`, unless it
+has the marker `tier(NAME)`, or the marker `long`, which stands for the tier `soak`. The suites
+that need other programs have a later tier by default.
 """
 
+import ast
 import re
 from collections.abc import Collection, Iterable
 from pathlib import Path
@@ -11,23 +13,18 @@ from pathlib import Path
 import pytest
 
 TIERS = ("test", "slow", "release", "soak")
-DIRECTORIES = {
+SUITES = {
     "chaos": "slow",
-    "tests/exhaustive": "slow",
     "tests/frameworks": "slow",
-    "tests/integration": "slow",
-    "tests/recorded": "slow",
-    "tests/unit/api/access": "slow",
-    "tests/unit/api/etcd": "slow",
-    "tests/unit/cli": "slow",
-    "tests/unit/frontends/http": "slow",
     "tests/compat": "release",
     "tests/console": "release",
     "tests/containers": "release",
     "tests/interop": "release",
     "tests/previous_release": "release",
 }
-"""The directories whose tier is not `test`."""
+"""The directories whose tests need other programs, each with its default tier."""
+FIRST_IN_SLOW = ("tests/manual/", "tests/simulation/", "tests/tooling/", "tests/upgrades/")
+"""The directories with long files. If these started last, the other processes would be idle."""
 
 
 def long_cases(values: Iterable[object]) -> list[object]:
@@ -60,14 +57,14 @@ def tier_of(item: pytest.Item) -> str:
         if marker.args == ("test",) and _is_in_later_suite(item.path, item.config):
             raise pytest.UsageError(
                 f"{item.nodeid} cannot have the tier `test`, which does not collect its directory: "
-                "move the test to tests/unit"
+                "move the test to the directory of its subject"
             )
         return marker.args[0]
     return _tier_of_directory(item.path, item.config)
 
 
 def _tier_of_directory(path: Path, config: pytest.Config) -> str:
-    found = (it for name, it in DIRECTORIES.items() if path.is_relative_to(config.rootpath / name))
+    found = (it for name, it in SUITES.items() if path.is_relative_to(config.rootpath / name))
     return next(found, "test")
 
 
@@ -75,6 +72,34 @@ def _is_in_later_suite(path: Path, config: pytest.Config) -> bool:
     """Return whether a path is in a directory of tests/ that may need further packages."""
     tops = (it for it in (path, *path.parents) if it.parent == config.rootpath / "tests")
     return any(_tier_of_directory(top, config) != "test" for top in tops)
+
+
+def is_without_tests_of(tier: str | None, path: Path, config: pytest.Config) -> bool:
+    """Return whether a file or directory certainly has no test of a tier, without importing it.
+
+    A file that gives any test the tier `test` or `slow` has that name as a string in its own text.
+    Shared fixtures and parameters assign the later tiers, so those collect every file.
+    """
+    if tier == "test" and _is_in_later_suite(path, config):
+        return True
+    if tier not in {"test", "slow"} or not path.match("test_*.py"):
+        return False
+    source = path.read_text("utf-8")
+    if f'"{tier}"' in source:
+        return False
+    return _tier_of_directory(path, config) != tier or _has_module_tier(source)
+
+
+def _has_module_tier(source: str) -> bool:
+    """Return whether a module's `pytestmark` names a tier."""
+    if "pytestmark" not in source:
+        return False
+    try:
+        statements = ast.parse(source).body
+    except SyntaxError:
+        return False  # the import reports it
+    assignments = (ast.unparse(it) for it in statements if isinstance(it, ast.Assign))
+    return any(re.match(r"pytestmark = .*\bmark\.(tier|long)\b", it) for it in assignments)
 
 
 def _selected_tier(config: pytest.Config) -> str | None:
@@ -93,7 +118,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     for line in (
-        "tier(name): the make target that runs the test, if it differs from its directory's",
+        "tier(name): the make target that runs the test, if it is not the default one",
         "long: the test belongs to `make soak`; only `-m long` or its own ID selects it",
         "exclusive: the test needs an idle machine, so no other test runs beside it",
     ):
@@ -101,7 +126,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    is_needless = _selected_tier(config) == "test" and _is_in_later_suite(collection_path, config)
+    is_needless = is_without_tests_of(_selected_tier(config), collection_path, config)
     return True if is_needless else None  # False would override `--ignore`
 
 
@@ -125,3 +150,5 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     deselected = {item for item in items if not is_selected(item)}
     config.hook.pytest_deselected(items=list(deselected))
     items[:] = [item for item in items if item not in deselected]
+    if tier == "slow":
+        items.sort(key=lambda item: not item.nodeid.startswith(FIRST_IN_SLOW))

@@ -1,8 +1,9 @@
 """The last release's client tests that do not pass with this code, each with its cause.
 
 In `CORRECTED`, `RACING` and `WITHOUT_SUBJECT`, a key names one of the changelog's upgrade steps by
-a phrase from that step, and its value is a tuple of tests. tests/test_upgrade_table.py checks the
-phrases. After a release, empty these three, `OF_INTERNALS` and `OF_THE_IMPLEMENTATION`.
+a phrase from that step, and its value is a tuple of tests. tests/manual/test_upgrade_table.py
+checks the phrases. After a release, empty these three, `OF_INTERNALS` and `OF_THE_IMPLEMENTATION`.
+The paths are those of the last release.
 """
 
 CORRECTED = {}

@@ -28,7 +28,7 @@ def commands(text: str, program: str) -> list[list[str]]:
 
 def run_shell(words, cluster, folder):
     """Run a command and return its output. A benchmark is shortened to a moment."""
-    little = ["--workload", "put", "--seconds", "0.1"]  # all: `test_bench_command.py`
+    little = ["--workload", "put", "--seconds", "0.1"]  # all: `test_bench_on_real_nodes.py`
     arguments = [*words[1:], *(little if words[1] == "bench" else [])]
     programs = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
     done = kvraft(*arguments, folder=folder, KVRAFT_ENDPOINTS=cluster.endpoints, PATH=programs)

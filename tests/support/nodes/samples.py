@@ -2,7 +2,7 @@
 
 The tests of the codec, of the rights, of the audit log and of the frontends all read this table.
 It repeats the commands' declarations on purpose, so that a test notices a changed declaration.
-Never change an encoding of a released command. `tests/recorded` sends the requests in this order.
+Never change an encoding of a released command. The recorded responses follow this order.
 """
 
 from struct import pack

@@ -1,3 +1,0 @@
-"""The fixtures of the gRPC frontend's unit tests."""
-
-from tests.support.nodes.served_node import frontend, limits, node, wire  # noqa: F401 - fixtures
