@@ -2,8 +2,11 @@
 
 import ast
 import re
+from collections import Counter
 from functools import cache
 from pathlib import Path
+
+from tests.harness.tiers import SUITES
 
 THIS = Path(__file__).resolve()
 ROOT = THIS.parent.parent
@@ -22,6 +25,17 @@ GENERATED = (
     "client/kvraft_client/_sync/",
     "client/kvraft_client/recipes/_sync/",
 )
+MIRRORED = {
+    "tests/benchmarks": "benchmarks",
+    "tests/chaos": "chaos/kvraft_chaos",
+    "tests/client": "client/kvraft_client",
+    "tests/monitoring": "monitoring",
+    "tests/simulation": "chaos/kvraft_sim",
+    "tests": "kvraft",
+}
+"""The source that each tree of tests mirrors. The first match applies."""
+OTHER_SUBJECTS = ("tests/manual", "tests/tooling", "tests/upgrades")
+MAX_TEST_FILES = 40
 
 
 @cache
@@ -66,6 +80,28 @@ def test_no_module_imports_a_test_or_a_conftest() -> None:
     importers = [name_of(path) for path in ours() if pattern.search(path.read_text())]
 
     assert importers == ["tests/node/loop/test_uvloop.py"]
+
+
+def files_per_test_directory() -> Counter[str]:
+    return Counter(name_of(path.parent) for path in ours() if path.match("test_*.py"))
+
+
+def mirrors_the_source(directory: str) -> bool:
+    tree = next(it for it in MIRRORED if Path(directory).is_relative_to(it))
+    source = ROOT / MIRRORED[tree] / Path(directory).relative_to(tree)
+    return source.is_dir() or source.with_suffix(".py").is_file()
+
+
+def test_each_test_directory_mirrors_the_source_or_is_a_listed_subject() -> None:
+    directories = files_per_test_directory().keys() - {*SUITES, *OTHER_SUBJECTS}
+
+    assert [it for it in sorted(directories) if not mirrors_the_source(it)] == []
+
+
+def test_no_directory_has_too_many_test_files() -> None:
+    counts = files_per_test_directory()
+
+    assert {name: count for name, count in counts.items() if count > MAX_TEST_FILES} == {}
 
 
 def test_there_are_no_todos_and_no_unexplained_suppressions() -> None:

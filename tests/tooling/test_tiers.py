@@ -4,6 +4,7 @@ import argparse
 import json
 import os
 import shlex
+import shutil
 from itertools import dropwhile
 from pathlib import Path
 
@@ -98,6 +99,42 @@ def test_the_command_line_selects(collect, arguments, expected):
 
     names = [line.partition("::test_")[2] for line in done.stdout.splitlines() if "::" in line]
     assert sorted(names) == sorted(expected.split())
+
+
+IMPORTING_TIERS = {
+    "tests/core/test_unmarked.py": ("", "test release"),
+    "tests/core/test_slow.py": ('pytestmark = pytest.mark.tier("slow")', "slow release"),
+    "tests/core/test_long.py": ("pytestmark = [\n    pytest.mark.long,\n]", "release"),
+    "tests/core/test_other_marker.py": ("pytestmark = pytest.mark.exclusive", "test release"),
+    "tests/core/test_quoted.py": ("'''\npytestmark = pytest.mark.long\n'''", "test release"),
+    "tests/core/test_one_slow.py": ('cases_in("slow", [1])', "test slow release"),
+    "tests/core/test_one_fast.py": (
+        'pytestmark = pytest.mark.tier("slow")\ncases_in("test", [1])',
+        "test slow release",
+    ),
+    "tests/frameworks/test_unmarked.py": ("", "slow release"),
+    "tests/compat/test_unmarked.py": ("", "release"),
+}
+"""For each sample file: its code, and the tiers that import it."""
+
+
+@pytest.mark.parametrize("tier", ["test", "slow", "release"])
+def test_the_early_tiers_import_only_the_files_that_may_have_their_tests(collect, tmp_path, tier):
+    for name, (code, _) in IMPORTING_TIERS.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(f"raise ImportError\n{code}")
+
+    lines = collect(f"--tier={tier}").stdout.splitlines()
+
+    imported = {line.split()[1] for line in lines if line.startswith("ERROR ")}
+    assert imported == {name for name, (_, tiers) in IMPORTING_TIERS.items() if tier in tiers}
+
+
+def test_the_tier_slow_starts_with_the_long_files(collect, tmp_path):
+    (tmp_path / "tests/upgrades").mkdir()
+    shutil.copy(tmp_path / "tests/core/test_a.py", tmp_path / "tests/upgrades/test_d.py")
+
+    assert collect("--tier=slow").stdout.startswith("tests/upgrades/test_d.py::test_moved")
 
 
 @pytest.mark.parametrize("tier", ["sloow", "test"])
