@@ -68,7 +68,7 @@ def test_certificates_are_renewed_once_under_the_same_ca(issued, days, is_due):
 
 def test_the_certificates_of_release_0_5_are_renewed_when_due(tmp_path, monkeypatch):
     code = (
-        "from pathlib import Path; from kvraft.deploy.compose import Compose; "
+        "from pathlib import Path; from kvraft.cli.deploy.compose import Compose; "
         "Compose(Path.cwd()).before()"
     )
     subprocess.run(
