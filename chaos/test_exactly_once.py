@@ -18,7 +18,7 @@ def test_lost_replies_and_repeated_requests_have_one_effect(progress):
     assert audit.refused == 0
 
 
-def test_without_identities_there_are_double_effects(progress):
+def test_without_request_ids_there_are_double_effects(progress):
     """Control: the proxies have an effect, and the audit finds it."""
     audit = double_effects.run(OF_THE_CONTROL, identities=False, seed=1)
     progress(f"{audit}")

@@ -109,7 +109,7 @@ class Halls:
         return found + [hall for hall, sold in self.sold.items() if taken[str(hall)] != 3 * sold]
 
 
-def test_orders_get_all_places_or_none(recipes, progress):
+def test_orders_get_all_their_seats_or_none(recipes, progress):
     halls = Halls("halls")
     assert recipes.audited(halls.book, halls.audit) == []
     progress(f"{len(halls.sold)} halls, {sum(halls.sold.values())} orders")

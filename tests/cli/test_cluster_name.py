@@ -26,7 +26,7 @@ def test_an_empty_name_is_refused(kvraft, monkeypatch, words):
     )
 
 
-def test_what_a_command_runs_or_advises_names_the_same_cluster(monkeypatch):
+def test_child_commands_and_advice_name_the_same_cluster(monkeypatch):
     given = Settings("a:1", cluster="shop")
     assert given.variables == {"KVRAFT_ENDPOINTS": "a:1", "KVRAFT_CLUSTER": "shop"}
     monkeypatch.setenv("KVRAFT_CLUSTER", "'bank'\r")

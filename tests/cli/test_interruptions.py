@@ -48,7 +48,7 @@ def test_ctrl_c_before_the_answer_prints_how_to_find_the_outcome(kvraft, begin, 
         ("KeepAlive", ["lease", "keepalive", "17"], "lease show 17"),
     ],
 )
-def test_ctrl_c_without_an_identity_says_where_to_look(begin, node, method, words, question):
+def test_ctrl_c_without_a_request_id_says_what_to_check(begin, node, method, words, question):
     node.script[method] = [node.hang] * 1_000
     process = begin(*words, "--timeout", "60")
     until(lambda: node.named(method), 30.0)

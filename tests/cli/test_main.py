@@ -238,7 +238,7 @@ def test_the_status_without_any_node_is_an_error(kvraft, closed_port):
 
 
 @pytest.mark.parametrize("there", ["nothing", "settings", "a node"])
-def test_only_newcomers_are_told_to_start_a_cluster(monkeypatch, tmp_path, there):
+def test_the_advice_to_start_a_cluster_is_omitted_on_a_nodes_machine(monkeypatch, tmp_path, there):
     """On the machine of a node it would be a second, empty store."""
     monkeypatch.setattr(reachability, "SYSTEM", tmp_path)
     for name in ("etc", "proc/7", "proc/8"):

@@ -45,7 +45,7 @@ def test_an_unknown_outcome_says_so_first_and_how_to_find_out(start, connect):
 
 
 @pytest.mark.parametrize("nobody_knows", ["without identity", "session ended"])
-def test_without_an_identity_the_error_says_to_read_the_data(start, connect, nobody_knows):
+def test_without_a_request_id_the_error_says_to_read_the_data(start, connect, nobody_knows):
     node = start()
     node.script["Update"] = [lost(LOST), EXPIRED]
     kv = connect(node, exactly_once=nobody_knows == "session ended")

@@ -186,7 +186,7 @@ os._exit(0)
 """
 
 
-def test_a_fork_begins_anew(settings, node):
+def test_a_forked_child_loads_the_settings_again(settings, node):
     """In a process of its own, because a node runs in this one."""
     done = run(
         [sys.executable, "-c", FORKS], capture_output=True, text=True, timeout=60, check=True
@@ -242,7 +242,7 @@ OF_A_PROGRAM = Settings("shop/")
 
 
 @pytest.mark.parametrize("colour", ["blue", "red"])
-def test_those_of_a_program_begin_anew_in_each_test(kvraft_store, colour):
+def test_a_programs_settings_are_reset_for_each_test(kvraft_store, colour):
     assert dict(OF_A_PROGRAM) == {}
     with Client(kvraft_store.endpoints) as kv:
         kv.put("shop/colour", colour)
@@ -263,7 +263,7 @@ def test_a_cluster_that_is_down_holds_up_no_other_reader(settings, closed_port):
     shared.close()
 
 
-def test_who_is_refused_does_not_ask_all_the_time(monkeypatch):
+def test_a_denied_watch_is_not_retried_in_a_tight_loop(monkeypatch):
     monkeypatch.setattr("kvraft_client.settings.DEFAULT_TIMEOUT_S", 60.0)
     node = FakeNode()
     node.script["Watch"] = [bare(grpc.StatusCode.PERMISSION_DENIED)] * 1_000

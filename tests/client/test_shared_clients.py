@@ -154,6 +154,6 @@ def test_a_child_forked_in_c_from_a_connected_process_neither_hangs_nor_pretends
 
 
 @needs_fork
-def test_a_child_forked_in_c_is_told_that_the_store_in_memory_is_not_its_own():
+def test_a_child_forked_in_c_cannot_use_its_parents_memory_store():
     lines = run(FORK_IN_C + IN_MEMORY).stdout.splitlines()
     assert ["use the fixture kvraft_cluster" in each for each in lines] == [True, True]

@@ -208,7 +208,7 @@ def test_etcdutl_raises_the_revision_by_the_printed_number(
     assert (again["loaded"], again["verified"], again["bump_revision"]) == (0, True, None)
 
 
-def test_what_exceeds_the_limits_is_refused_before_any_write(start_cluster, connect, control):
+def test_data_beyond_the_limits_is_refused_before_any_write(start_cluster, connect, control):
     source = start_cluster("etcd", 1, ["--max-request-bytes=3000000"])
     target = start_cluster("kvraft", 1)
     etcd = connect(source)

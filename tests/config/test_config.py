@@ -219,7 +219,7 @@ def test_a_line_of_a_key_is_not_logged_wherever_its_only_digit_is(place, before)
     assert "".join(line[:4]) not in str(refused.value)
 
 
-def test_what_only_resembles_a_key_is_repeated():
+def test_text_that_only_resembles_a_key_is_not_redacted():
     """Names of hosts, hashes in paths and long words."""
     for text in (
         "kvraft-0.kvraft-headless.production.svc.cluster.local",

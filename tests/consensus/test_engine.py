@@ -20,7 +20,7 @@ def test_first_leader_comes_quickly():
             world.until(world.leader, 0.6)
 
 
-def test_reads_of_one_turn_share_a_round(world):
+def test_reads_of_one_loop_iteration_share_a_round(world):
     before = status(world, "A").counters["read_rounds"]
     reads = [world.read("A") for _ in range(50)]
     world.until(lambda: all(read.acknowledged for read in reads))
@@ -84,7 +84,7 @@ def test_the_window_limits_entries_in_flight():
         assert world.violations == []
 
 
-def test_appended_entries_are_written_in_the_same_turn(world):
+def test_appended_entries_are_written_in_the_same_loop_iteration(world):
     """The engine must do it, because the driver only calls its turns."""
     world.run(1.0)
     begun = process(world, "A").wal.fsyncs

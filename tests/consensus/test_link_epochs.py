@@ -15,7 +15,7 @@ from tests.support.consensus.engines import write
 
 
 @pytest.mark.parametrize("off", ["link_epochs", "ask_again"])
-def test_either_guard_alone_is_enough(off):
+def test_either_safety_check_alone_is_enough(off):
     assert "hangs" not in SCHEDULES["the_answer_to_a_probe_is_lost_alone"].run(off)
 
 

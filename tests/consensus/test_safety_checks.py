@@ -158,7 +158,7 @@ def test_nobody_votes_while_a_leader_is_alive(world):
     assert world["B"].term == term + 1
 
 
-def test_without_the_guard_nodes_vote_while_a_leader_is_alive(world):
+def test_without_the_safety_check_nodes_vote_while_a_leader_is_alive(world):
     term, last = world["B"].term, world["B"].log.last_index
     with without("stickiness"):
         tell(world, "C", "B", VoteRequest(term + 1, last + 9, term, forced=False))
@@ -284,7 +284,7 @@ def test_another_process_waits_until_the_one_that_is_there_has_answered(world, r
     assert status(world, "A").role is Role.LEADER, "nobody is disturbed"
 
 
-def test_a_process_with_another_disk_is_told_of_the_addresses(world, rival):
+def test_a_process_with_another_disk_gets_advice_on_the_addresses(world, rival):
     rival(disk_id=77)
     world.run(0.01)
     assert "correct the address that B has for A" in rival(disk_id=77).advice
@@ -301,12 +301,12 @@ def test_a_peer_that_does_not_answer_within_an_election_timeout_loses_the_name(w
     assert rival() is None
 
 
-def test_the_next_process_is_heard_as_soon_as_the_last_one_has_ended(world, rival):
+def test_the_next_process_is_accepted_as_soon_as_the_last_one_has_ended(world, rival):
     world.crash("B")
     assert rival() is None
 
 
-def test_a_member_that_came_back_with_an_older_kvraft_is_named_until_it_is_upgraded(world):
+def test_a_member_that_restarted_with_an_older_kvraft_is_named_until_it_is_upgraded(world):
     """The first release reports its refusal only in its own log."""
     state = ledger(world, "A").state
     known = ask(world, "B", lambda engine: engine.hello()).command_version

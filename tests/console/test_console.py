@@ -94,7 +94,7 @@ def test_every_view(console, kv, tmp_path):
         console.shows("Contention")
 
 
-def test_a_lock_shows_who_waits_for_whom(console, cluster, kv):
+def test_a_lock_shows_its_waiters_and_their_blockers(console, cluster, kv):
     def wait():
         with Client(cluster.endpoints) as other, other.lock("deploy", owner="bob"):
             pass

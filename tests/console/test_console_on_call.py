@@ -96,7 +96,7 @@ def confirm(console, verb, said):
     console.page.until("!document.querySelector('dialog')")
 
 
-def test_who_holds_this_lock(console, visit, kv):
+def test_the_lock_page_shows_the_holders(console, visit, kv):
     with (
         kv.lock("a-calm", owner="worker-1"),
         kv.lock("kvraft/runs/ab"),
@@ -145,7 +145,9 @@ def test_a_lease_with_hidden_keys_is_not_called_harmless(console, visit, kv):
     kv.leases.revoke(lease)
 
 
-def test_who_changed_this_key_and_restoring_it(console, visit, cluster, tokens, kv):
+def test_the_history_names_a_keys_writer_and_restores_the_value(
+    console, visit, cluster, tokens, kv
+):
     kv.put("prices/eu/tea", '{"cents": 150, "unit": "cup"}')
     with Client(cluster.endpoints, token=tokens["alice"]) as alice:
         alice.put("prices/eu/tea", '{"cents": 15, "unit": "cup"}')

@@ -326,7 +326,7 @@ FULL = (
     ],
     ids=["gateway", "login-after", "login-before", "forbidden", "full-before", "full-after"],
 )
-def test_what_a_proxy_answers_does_not_tell_what_was_saved(console, kv, answer, reaches, said):
+def test_a_proxys_response_leaves_the_outcome_of_a_save_unknown(console, kv, answer, reaches, said):
     kv.put("proxy/key", "old")
     console.open("keys?prefix=proxy/&key=proxy/key")
     console.click("Edit")

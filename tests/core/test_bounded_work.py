@@ -279,7 +279,7 @@ def test_deleting_a_range_checks_immutable_prefixes_and_not_each_key(monkeypatch
     assert len(looked_at) <= many + 2
 
 
-def test_the_lengths_of_prefixes_that_a_write_looks_at_are_bounded():
+def test_a_write_checks_a_bounded_number_of_prefix_lengths():
     machine = bootstrapped()
     most = LIMITS.prefix_lengths
     for size in range(most):
@@ -355,7 +355,7 @@ def test_the_updates_of_one_command_write_a_bounded_number_of_bytes():
 # -- reads of the past
 
 
-def test_a_page_of_the_past_looks_at_a_bounded_number_of_keys_a_call(touched):
+def test_a_historical_page_scans_a_bounded_number_of_keys_per_call(touched):
     machine = bootstrapped()
     fill(machine, 1_000)
     apply(machine, DeleteRange(b"k000500", None))

@@ -69,7 +69,7 @@ def test_a_frozen_state_stays_constant_between_two_blocks(read_before):
 
 @pytest.mark.usefixtures("_one_record_a_chunk")
 @pytest.mark.parametrize("read_before", range(0, 27, 2))
-def test_identities_and_history_are_constant_too(read_before, monkeypatch):
+def test_request_ids_and_history_are_constant_too(read_before, monkeypatch):
     monkeypatch.setattr("kvraft.core.tables.history.HISTORY_CHUNK_BYTES", 1)
     machine = full()
     alter(machine, limits=replace(machine.store.limits, history_bytes=1, history_removals=3))
@@ -264,7 +264,7 @@ def test_a_frozen_state_costs_nothing_without_changes():
     assert not machine._keyspace._views
 
 
-def test_keys_that_came_and_went_since_have_no_place_in_a_views_order():
+def test_a_views_order_omits_keys_that_were_created_and_deleted_later():
     machine = filled()
     frozen = machine.freeze()
     apply(machine, Put(b"new", b""), Delete(b"new"), Delete(b"k1"))

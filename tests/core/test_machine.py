@@ -205,7 +205,7 @@ def test_indexes_increase_and_may_have_gaps():
         machine.apply_whole(9, Entry(None, ()))
 
 
-def test_cluster_time_never_decreases_and_needs_a_stamp_to_advance():
+def test_cluster_time_never_decreases_and_needs_a_timestamp_to_advance():
     machine = bootstrapped()
     times = []
     for stamp in (5, 3, None, 6):

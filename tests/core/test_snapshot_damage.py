@@ -152,7 +152,7 @@ FLOOR = SetInvariant(b"b", False, minimum=0)
         ),
     ],
 )
-def test_malformed_identities_and_invariants_are_refused(parts, words):
+def test_malformed_request_ids_and_invariants_are_refused(parts, words):
     with pytest.raises(CodecError, match=words):
         loaded(state(**SESSIONS, **parts), 1 << 20)
 

@@ -56,7 +56,7 @@ def held(number, token, **given):
     return place(number, b"p%d" % number, tokens=(token,), **given)
 
 
-def test_places_endings_and_guards_survive_a_snapshot():
+def test_lock_requests_endings_and_guards_survive_a_snapshot():
     machine = with_locks()
     returned = loaded(encoding(machine), 7)
     assert encoding(returned) == encoding(machine)
@@ -104,7 +104,7 @@ def test_a_wait_without_an_end_returns():
     assert digest(loaded(encoding(machine))) == digest(machine)
 
 
-def test_a_frozen_state_keeps_places_that_have_ended():
+def test_a_frozen_state_keeps_lock_requests_that_have_ended():
     machine = with_locks()
     before, frozen = encoding(machine), machine.freeze()
     apply(machine, Release(b"both"), Acquire(b"new", (b"q",), lease_id=5), GuardPrefix(b"g"))
@@ -115,7 +115,7 @@ def test_a_frozen_state_keeps_places_that_have_ended():
     assert not machine._lock_requests.table._views + machine._locks.ended.table._views
 
 
-def test_places_are_encoded_for_the_block_that_is_asked_for(monkeypatch):
+def test_lock_requests_are_encoded_for_the_block_that_is_asked_for(monkeypatch):
     """Encoding a chunk of 512 places of 32 KB at once would take 20 ms."""
     encoded, encode = [], frozen.encode_lock_request
 
@@ -133,7 +133,7 @@ def test_places_are_encoded_for_the_block_that_is_asked_for(monkeypatch):
     assert max(later - count for count, later in pairwise(counts)) <= 3
 
 
-def test_a_restore_ends_all_places_and_hands_out_no_number_twice():
+def test_a_restore_ends_all_lock_requests_and_hands_out_no_number_twice():
     machine = with_locks(at_first_version)
     token, number, leases_before = (
         machine._locks.next_token,
@@ -162,7 +162,7 @@ def test_a_restore_ends_all_places_and_hands_out_no_number_twice():
         [place(1, names=(b"x", b"y"), tokens=(1, 2)), held(2, 3, names=(b"z",))],
     ],
 )
-def test_possible_places_load(rows):
+def test_possible_lock_requests_load(rows):
     raw = locked(places=places(*rows))
     assert encoding(loaded(raw)) == raw
 
@@ -227,7 +227,7 @@ def test_endings_and_guards_load():
         ),
     ],
 )
-def test_an_impossible_place_is_refused(rows, words):
+def test_an_impossible_lock_request_is_refused(rows, words):
     with pytest.raises(CodecError, match=re.escape(words)):
         loaded(locked(places=places(*rows)))
 
@@ -310,7 +310,7 @@ def test_an_impossible_turn_is_refused(fields):
         loaded(locked(places=places((1, turn._replace(**fields)))))
 
 
-def test_unknown_options_of_a_place_are_refused():
+def test_unknown_options_of_a_lock_request_are_refused():
     whole = places(place(1))
     at = len(places()) + 4 + 8  # behind the size and the id
     with pytest.raises(CodecError, match="place: unknown options 0x28"):

@@ -284,7 +284,7 @@ def test_the_snapshot_of_one_node_and_the_log_of_another_fit_together(world):
     assert found.entries == whole
 
 
-def test_what_a_deposed_leader_has_alone_is_left_out(world):
+def test_salvage_omits_the_entries_that_only_a_deposed_leader_has(world):
     world.cut_off("A")
     for _ in range(5):
         world.write("A", "never committed")
@@ -297,7 +297,7 @@ def test_what_a_deposed_leader_has_alone_is_left_out(world):
     assert salvaged(world).entries == whole
 
 
-def test_what_a_node_has_set_aside_counts(world):
+def test_salvage_uses_the_data_that_a_node_has_set_aside(world):
     lagging = world["C"].disk.clone()
     write(world, 5)
     world.run(0.2)
@@ -312,7 +312,7 @@ def test_what_a_node_has_set_aside_counts(world):
     world["C"].insert(current)
 
 
-def test_a_log_that_ends_in_a_hole_is_told(world):
+def test_salvage_reports_a_log_that_ends_in_a_hole(world):
     write_without_c(world, "first", "last")
     world["A"].process.wal.mark()
     world.crash(*"AB")
@@ -328,7 +328,7 @@ def test_a_log_that_ends_in_a_hole_is_told(world):
     assert not salvaged(world).doubts
 
 
-def test_a_directory_without_its_identity_is_known_by_its_log(world):
+def test_a_directory_without_its_identity_file_is_known_by_its_log(world):
     world.crash(*"ABC")
     with World(seed=1) as other:
         other.boot("A")

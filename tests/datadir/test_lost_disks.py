@@ -165,7 +165,9 @@ def test_all_disks_lost_and_restored_from_a_backup(cluster: Cluster, tmp_path) -
         assert client.status()[0].cluster_id != old_cluster
 
 
-def test_the_data_of_one_surviving_node_can_begin_a_new_cluster(cluster: Cluster, tmp_path) -> None:
+def test_the_data_of_one_surviving_node_can_bootstrap_a_new_cluster(
+    cluster: Cluster, tmp_path
+) -> None:
     """Its newest snapshot and the log after it, although parts of that may not be committed."""
     left, backup = cluster.nodes[1], tmp_path / "left.kvraft"
     words = ["snapshot", "save", "--data-dir", str(left.data), str(backup)]

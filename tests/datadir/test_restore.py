@@ -56,7 +56,7 @@ def test_an_interrupted_restore_is_finished_by_the_next_start(dev_cluster, backu
     assert count(dev_cluster) == KEYS
 
 
-def test_a_missing_backup_is_named_and_no_empty_store_begins(dev_cluster, backup):
+def test_a_missing_backup_is_named_and_no_empty_store_is_bootstrapped(dev_cluster, backup):
     dev_cluster.directory.mkdir()
     local_cluster.remember_restore(
         dev_cluster.directory, backup
@@ -67,7 +67,7 @@ def test_a_missing_backup_is_named_and_no_empty_store_begins(dev_cluster, backup
     assert [node.pid() for node in dev_cluster.nodes] == [None] * len(MEMBERS)
 
 
-def test_a_node_killed_between_its_snapshot_and_its_identity_is_restored(dev_cluster, backup):
+def test_a_node_killed_between_its_snapshot_and_its_identity_file_is_restored(dev_cluster, backup):
     node = dev_cluster.nodes[0]
     data = str(node.data)
     directory = DataDirectory.open(OsDisk(), data, node.name, rejoin=False, new_disk_id=5)

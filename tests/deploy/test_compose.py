@@ -84,7 +84,7 @@ def test_toxiproxy_is_refused_where_the_nodes_would_not_use_it(profiles):
     assert environment("toxiproxy", "chaos")
 
 
-def test_nodes_and_commands_are_told_the_name_of_the_project():
+def test_nodes_and_commands_use_the_project_name_as_the_cluster_name():
     for node in NODES:
         assert loaded(node, "").cluster == "kvraft"
         assert environment(node, "", "shop")["KVRAFT_CLUSTER"] == "shop"

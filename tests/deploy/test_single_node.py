@@ -87,7 +87,7 @@ def test_it_does_not_join_with_its_data(tmp_path):
         open_disk(load(["--join", "127.0.0.1:2", *where], {}))
 
 
-def test_what_a_rejoining_node_has_received_so_far_is_refused(tmp_path):
+def test_the_partial_data_of_a_rejoining_node_is_refused(tmp_path):
     where = ["--data-dir", str(tmp_path / "d"), "--rejoin"]
     with closing(open_disk(load([*THREE, *where], {}))) as opened:
         opened.wal.append(3, 1, bytes(10))

@@ -313,7 +313,9 @@ WORKER & wait
         pytest.param(KILLS_ITS_GROUP, SIGINT, {}, [SIGTERM], 0, id="trap with kill 0"),
     ],
 )
-def test_each_descendant_is_told_once(run, other, name, script, number, options, received, status):
+def test_each_descendant_gets_the_signal_once(
+    run, other, name, script, number, options, received, status
+):
     job = run(script, **options)
     job.signal(number)
     job.wait_until_waiting()

@@ -393,7 +393,7 @@ def test_a_restarted_program_repeats_a_write_with_its_key(language, client, rela
 
 @pytest.mark.tier("release")
 @pytest.mark.parametrize("identity", [{"idempotency_key": b""}, {"session": {"sequence": 1}}])
-def test_another_identity_is_refused(client, kv, key, identity):
+def test_another_request_id_is_refused(client, kv, key, identity):
     error = client.start(PutRequest(key=key, identity=identity)).error()
 
     assert ("idempotency key" in str(error), error.is_unknown, kv.get(key)) == (True, False, None)

@@ -117,7 +117,7 @@ def test_advisory_locks(names):
     assert results("PostgreSQL's advisory locks", names) == ["lock"] * 3 + [[b"held"]]
 
 
-def test_what_a_lock_promises(kvraft_store):
+def test_the_guarantees_of_a_lock(kvraft_store):
     with Client(kvraft_store.endpoints) as kv, Client(kvraft_store.endpoints) as other:
         lock = kv.lock("job").acquire()
         fence = lock.fence

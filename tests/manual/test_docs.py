@@ -177,14 +177,14 @@ def test_the_site_serves_the_deployment_files_that_pages_link_to() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_what_a_page_finds_in_a_file_is_there(page: Path) -> None:
+def test_the_names_that_a_page_cites_in_a_file_exist(page: Path) -> None:
     tops = ROOT, ROOT / "kvraft", ROOT / "chaos/kvraft_chaos"
     for name, file in re.findall(r"`(\w+)` in\s+`([\w/]+\.py)`", page.read_text()):
         found = next(top / file for top in tops if (top / file).exists())
         assert re.search(rf"\b{name}\b", found.read_text()), (name, file)
 
 
-def test_the_page_on_guards_names_all_checks_and_tests_that_exist() -> None:
+def test_the_page_on_safety_checks_names_all_checks_and_tests_that_exist() -> None:
     page = (ROOT / "docs/pysyncobj.md").read_text()
     checks = set(GUARDS)
     sources = [*ROOT.glob("tests/consensus/**/*.py"), *ROOT.glob("chaos/**/schedules/*.py")]

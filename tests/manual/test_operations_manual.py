@@ -228,7 +228,7 @@ def site(tmp_path, monkeypatch):
 
 
 @pytest.mark.tier("release")
-def test_a_cluster_begins_without_a_member_and_a_lost_disk_rejoins(site):
+def test_a_cluster_bootstraps_without_a_member_and_a_lost_disk_rejoins(site):
     site.start("12")
     until(lambda: "not connected yet: n3; for a new store, run" in site.log("1"))
     assert "n3 is not reachable" in site.run(STATUS)[1]
@@ -400,7 +400,7 @@ FAILED = re.compile(r"entry (\d+) of term \d+ cannot be applied: ZeroDivisionErr
 
 
 @pytest.mark.tier("release")
-def test_what_was_before_a_command_that_stops_all_nodes_is_restored(site):
+def test_the_state_before_a_command_that_crashes_all_nodes_is_restored(site):
     (site.folder / "sitecustomize.py").write_text(BUG)
     site.cluster.allows_tracebacks = True
     for node in site.cluster:

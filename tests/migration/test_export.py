@@ -99,7 +99,7 @@ def test_a_closed_store_goes_into_an_open_etcd_only_on_request(source, target, t
     assert (done.exit_code, target.values()) == (0, ABC)
 
 
-def test_what_etcd_cannot_hold_is_named(source, target):
+def test_the_export_lists_the_objects_that_etcd_cannot_store(source, target):
     kv, access = source.client, source.client.access
     kv.guard("jobs/", lock="jobs")
     kv.set_invariant("stock", minimum=0)

@@ -164,7 +164,7 @@ def test_an_authority_that_has_ended_counts_only_while_it_is_needed(tmp_path):
     assert [*in_force([old, renewed], by_old)] == [renewed], "the same authority, with a new end"
 
 
-def test_one_of_several_certificates_in_a_file_is_told_by_its_place(tmp_path):
+def test_one_of_several_certificates_in_a_file_is_named_by_its_position(tmp_path):
     files = write(tmp_path, KEYS["P-256"](), own=99, authority=400)
     before = Path(files.ca).read_bytes()
     write(tmp_path / "other", KEYS["P-256"](), authority=9)
@@ -198,7 +198,7 @@ def test_a_serial_number_that_is_not_positive_causes_no_warning():
     assert (done.stdout, done.stderr) == ("True\n", "")
 
 
-def test_what_the_next_start_could_not_read_is_told_until_it_is_back(tmp_path):
+def test_an_unreadable_file_is_reported_until_it_is_restored(tmp_path):
     files = write(tmp_path, KEYS["P-256"]())
     used, key = Certificates(files), Path(files.key)
     away = key.rename(tmp_path / "away")

@@ -477,7 +477,7 @@ async def test_a_busy_listener_delays_connections_and_closes_them_if_evicted_or_
         assert (port.protocols, connection_limit.forget.call_count) == ([], 2)
 
 
-async def test_a_new_client_does_not_wait_for_the_connections_of_a_crowded_address(monkeypatch):
+async def test_a_new_client_does_not_wait_behind_an_address_over_its_share(monkeypatch):
     loop, connection_limit = ManualLoop(), Mock(ConnectionLimit)
     monkeypatch.setattr(loop.scheduler, "has_time", lambda: False)
     connection_limit.is_over_share.side_effect = [*[True] * 2 * FEW, False]

@@ -35,7 +35,7 @@ def test_a_node_follows_its_host_name_to_another_address(monkeypatch):
     assert moves == ["moved"]
 
 
-def test_a_lost_address_is_told_while_there_is_no_other_one(monkeypatch):
+def test_a_lost_address_is_reported_while_there_is_no_other_one(monkeypatch):
     resolver(monkeypatch, ELSEWHERE)
 
     async def look() -> None:

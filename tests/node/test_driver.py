@@ -36,7 +36,7 @@ def test_a_nodes_clock_counts_the_time_in_which_the_machine_was_suspended(monkey
     assert driver_on(Mock()).now() == 9.0
 
 
-def test_a_pause_ends_with_a_turn_and_never_early():
+def test_a_pause_ends_with_a_loop_iteration_and_never_early():
     loop = Mock()
     driver = driver_on(loop)
     driver._work, driver._transport, driver.now = Mock(), Outbox(), Mock(return_value=7.0)

@@ -376,7 +376,7 @@ def test_the_cluster_command_in_a_folder_with_spaces(tmp_path, monkeypatch) -> N
     assert re.search("stopped n2, n3", ended.stderr)
 
 
-def test_a_cluster_begins_from_a_backup(dev_cluster, tmp_path) -> None:
+def test_a_cluster_bootstraps_from_a_backup(dev_cluster, tmp_path) -> None:
     start(cluster := dev_cluster)
     backup = tmp_path / "backup.kvraft"
     with Client(cluster.endpoints, timeout=20.0) as client:

@@ -57,7 +57,7 @@ def test_an_ending_is_late_by_at_most_the_period_after_a_change_of_leader(make_r
         assert 0 <= led_s * 1000 - ttl_ms <= 21 + 1
 
 
-def test_a_deposed_leader_stamps_and_ticks_nothing(rig):
+def test_a_deposed_leader_proposes_no_timestamp_and_no_tick(rig):
     rig.submit(LeaseGrant(1000))
     rig.tick()
     rig.consensus.commit()
@@ -68,7 +68,7 @@ def test_a_deposed_leader_stamps_and_ticks_nothing(rig):
     assert rig.consensus.proposed == []
 
 
-def test_an_entry_without_a_stamp_leaves_the_time_alone(rig):
+def test_an_entry_without_a_timestamp_leaves_the_time_alone(rig):
     before = rig.replica.store.cluster_time_ms
     rig.tick(seconds=0.4)
     rig.bootstrap()
@@ -113,7 +113,7 @@ def test_the_ticker_without_a_deadline_has_nothing_to_do(rig):
     assert ticker.due(keyless, 255)
 
 
-def test_a_leader_that_is_elected_again_stamps_nothing_before_its_own_entry(rig):
+def test_a_reelected_leader_sets_no_timestamp_before_its_own_entry(rig):
     rig.replica.on_following("n2", 2, "deposed")
     rig.consensus.role = Role.LEADER
     outcome = rig.submit(Put(b"k", b"v"))

@@ -232,7 +232,7 @@ def test_without_a_leader_nothing_is_forwarded(follower):
 
 
 @pytest.mark.parametrize(("after_s", "retry_ms"), [(0.0, 20), (0.25, 20), (0.35, 100)])
-def test_a_request_during_an_election_is_told_to_retry_soon(follower, after_s, retry_ms):
+def test_a_request_during_an_election_gets_a_short_retry_delay(follower, after_s, retry_ms):
     follower.replica.on_following(None, 2, "n2 refuses a new connection")
     follower.consensus.reachable = False
     follower.tick(seconds=after_s)
@@ -243,7 +243,7 @@ def test_a_request_during_an_election_is_told_to_retry_soon(follower, after_s, r
     assert [each.retry_after_ms for each in told] == [retry_ms, retry_ms]
 
 
-def test_a_request_without_any_leader_so_far_is_told_to_retry_later(make_rig):
+def test_a_request_before_the_first_leader_gets_a_longer_retry_delay(make_rig):
     assert make_rig().submit(Put(b"k", b"v"))[0].retry_after_ms == 100
 
 
@@ -288,7 +288,7 @@ def test_noise_from_a_peer_is_dropped_with_a_line(rig):
     assert "n3" in rig.runtime.events[0]
 
 
-def test_reads_of_one_turn_share_a_barrier(follower):
+def test_reads_of_one_loop_iteration_share_a_barrier(follower):
     outcomes: list = []
     for _ in range(5):
         follower.replica.read_barrier(follower.deadline, outcomes.append)

@@ -55,7 +55,7 @@ def test_snapshots_follow_the_current_use_and_limit_of_memory():
     replica.resources.pace_snapshots.assert_called_once_with(100 * MIB, 300 * MIB)
 
 
-def test_a_limit_of_memory_that_changes_while_the_node_runs_is_told_to_all():
+def test_a_memory_limit_that_changes_at_run_time_is_reported_to_all_members():
     """Containers can be resized in place."""
     host, replica = Host(), fake_replica(leader="n2")
     housekeeping = Housekeeping(replica, host, host.limit)

@@ -25,7 +25,7 @@ from kvraft.replica.outcomes import Answer
 from kvraft.replica.writes.space import SpaceGuard
 
 
-def test_commands_of_one_turn_share_one_entry(rig):
+def test_commands_of_one_loop_iteration_share_one_entry(rig):
     outcomes = [rig.submit(Put(b"k%d" % number, b"v")) for number in range(10)]
     rig.tick()
 
@@ -232,7 +232,7 @@ def test_before_its_own_entry_is_applied_a_leader_proposes_nothing(make_rig):
     assert isinstance(outcome[0].result, PutResult)
 
 
-def test_stamps_advance_with_the_clock_but_not_by_a_stall(rig):
+def test_timestamps_advance_with_the_clock_but_not_by_a_stall(rig):
     rig.submit(Put(b"k", b"v"))
     rig.tick(seconds=0.2)
     first = rig.consensus.entries()[0].stamp_ms

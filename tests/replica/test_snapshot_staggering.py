@@ -58,7 +58,7 @@ def test_each_node_waits_for_the_snapshot_before_it(nodes):
     assert nodes.begun_after(5) == ["n1", "n2", "n3"]
 
 
-def test_a_crashed_node_loses_its_turn(nodes):
+def test_a_crashed_node_does_not_delay_the_other_snapshots(nodes):
     del nodes.rigs["n1"]
     assert nodes.begun_after(3) == ["n2"]
 

@@ -124,7 +124,7 @@ def test_an_expired_request_is_not_retried(rig):
     assert (len(rig.consensus.sinks), len(outcomes)) == (1, 1)
 
 
-def test_too_many_who_wait_for_a_snapshot_are_overload(make_rig):
+def test_too_many_waiters_for_a_snapshot_are_an_overload(make_rig):
     rig = make_rig(limits=ReplicaLimits(snapshot_askers=1))
     rig.bootstrap()
     outcomes: list = []
@@ -299,7 +299,7 @@ def test_a_snapshot_in_progress_ends_with_the_state_it_is_of(rig):
     assert outcomes == [60]
 
 
-def test_a_hash_takes_several_turns_and_lets_time_pass(rig):
+def test_a_hash_takes_several_loop_iterations_and_lets_time_pass(rig):
     outcomes = hash_outcomes(rig)
     rig.tick()
     rig.consensus.commit()

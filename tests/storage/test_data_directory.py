@@ -22,7 +22,7 @@ def opened(path, name="n1", *, rejoin=False, disk_id=5, disk=None):
     return DataDirectory.open(disk or OsDisk(), path, name, rejoin=rejoin, new_disk_id=disk_id)
 
 
-def test_a_new_directory_gets_an_identity_that_lasts(path):
+def test_a_new_directory_gets_a_disk_id_that_persists(path):
     first = opened(path)
     assert first.identity == DirectoryIdentity("n1", 0, 5, rejoining=False, origin=0)
     saved = replace(first.identity, cluster_id=7, origin=9)
@@ -115,7 +115,7 @@ def test_a_folder_that_may_not_be_searched_is_somebody_elses(path, monkeypatch):
     assert opened(path).identity.disk_id == 5
 
 
-def test_every_flipped_byte_of_the_identity_is_noticed(path):
+def test_every_flipped_byte_of_the_identity_file_is_noticed(path):
     opened(path).close()
     file = Path(path) / "identity"
     whole = file.read_bytes()
@@ -130,7 +130,7 @@ def test_every_flipped_byte_of_the_identity_is_noticed(path):
         opened(path)
 
 
-def test_an_identity_of_other_fields_is_refused(path):
+def test_an_identity_file_with_other_fields_is_refused(path):
     OsDisk().makedirs(path)
     replace_file(OsDisk(), path, "identity", kind=0x49, payload=b'{"node_name": "n1", "x": 1}')
 
@@ -138,7 +138,7 @@ def test_an_identity_of_other_fields_is_refused(path):
         opened(path)
 
 
-def test_an_identity_of_a_newer_version_names_itself(path):
+def test_an_identity_file_of_a_newer_version_names_that_version(path):
     OsDisk().makedirs(path)
     frame = encode(Record(0, 0x49, 2, b"{}"), durable=0, salt=0)
     (Path(path) / "identity").write_bytes(frame)
@@ -149,7 +149,7 @@ def test_an_identity_of_a_newer_version_names_itself(path):
         opened(path)
 
 
-def test_the_identity_can_be_read_by_people(path):
+def test_the_identity_file_is_human_readable(path):
     opened(path).close()
 
     assert b'"node_name": "n1"' in (Path(path) / "identity").read_bytes()

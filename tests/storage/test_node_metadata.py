@@ -38,19 +38,19 @@ def test_everything_lasts(disk):
     assert again.term_starts == [(1, 0, 0), (2, 1, 77)]
 
 
-def test_the_identities_of_others_last(disk):
+def test_the_disk_ids_of_other_members_persist(disk):
     opened(disk).save(NodeMetadata(members={"a": 1, "b": 2}, successors=[(1, 3), (2, 4)]))
     assert dict(opened(disk).metadata.successors) == {1: 3, 2: 4}
 
 
-def test_version_02_can_read_it_until_members_take_other_identities(disk):
+def test_version_02_can_read_it_until_members_rotate_their_disk_ids(disk):
     """It refuses fields that it does not know."""
     opened(disk).save(NodeMetadata(members={"a": 1}))
     stored = json.loads(read_file(disk, "d/standing", kind=0x53))
     assert set(stored) == {"members", "origin", "stopped"}
 
 
-def test_the_newest_mark_counts_and_a_torn_one_leaves_the_other(disk):
+def test_the_newest_commit_index_counts_and_a_torn_slot_leaves_the_other(disk):
     files = opened(disk)
     for index in range(1, 6):
         files.remember((index, 1, 1))
@@ -68,7 +68,7 @@ def test_the_newest_mark_counts_and_a_torn_one_leaves_the_other(disk):
     assert opened(disk).committed == (7, 1, 1)
 
 
-def test_a_power_loss_takes_marks_back_and_nothing_else(disk):
+def test_a_power_loss_reverts_only_the_commit_index_file(disk):
     files = opened(disk)
     files.save(NodeMetadata(members={"a": 1}))
     files.remember((9, 2, 3))
@@ -77,7 +77,7 @@ def test_a_power_loss_takes_marks_back_and_nothing_else(disk):
     assert opened(disk).metadata.members == {"a": 1}
 
 
-def test_the_mark_of_another_disk_says_nothing(disk):
+def test_the_commit_index_file_of_another_disk_is_ignored(disk):
     """A directory that was set aside, and whose file was copied to the new one."""
     opened(disk).remember((9, 2, 3))
     assert opened(disk, disk_id=6).committed is None

@@ -220,7 +220,7 @@ def test_swapped_segments_are_refused(directory, three_segments):
         opened(directory)
 
 
-def test_a_bad_beginning_of_the_only_segment_is_refused_once_older_ones_are_gone(
+def test_a_bad_header_of_the_only_segment_is_refused_once_older_ones_are_gone(
     directory, three_segments
 ):
     log = opened(directory)

@@ -293,7 +293,7 @@ async def test_abandoned_guesses_cost_no_hash_but_count_against_their_addresses(
     assert (await order_of_hashes(bench, ("right", HOME), *guesses))[0] == "right"
 
 
-async def test_a_login_keeps_its_place_while_its_client_times_out_and_retries(bench):
+async def test_a_login_stays_queued_while_its_client_times_out_and_retries(bench):
     running = await hold_the_hasher(bench)
     guesses = [bench.login(*each) for each in guesses_from("10.{}.0.1:1") * 2]
     for _ in range(5):

@@ -433,7 +433,7 @@ async def test_a_pipeline_judges_its_token_at_each_call(frontend):
 
 
 @grpc_frontends
-async def test_a_waiter_that_lost_its_right_is_told_and_never_gets_the_lock(frontend):
+async def test_a_waiter_that_lost_its_right_is_denied_and_never_gets_the_lock(frontend):
     async with closed_node() as closed:
         await closed.apply(Acquire(b"h" * 16, (b"app/l",), ttl_ms=60_000))
         streams = []

@@ -265,7 +265,7 @@ async def test_a_built_in_role_has_another_name_while_an_ordinary_role_has_its_o
     assert await store.call("kv/range", bob, **keys("z")) == DENIED
 
 
-async def test_what_kvraft_cannot_do_like_etcd_is_refused_with_the_reason(store):
+async def test_an_unsupported_request_is_refused_with_the_reason(store):
     assert "bcrypt" in (await store.call("auth/user/add", name="a", hashedPassword="x"))[1]
     assert "printable" in (await store.call("auth/user/add", name="a\nb"))[1]
     assert (await store.do("auth/user/list")).keys() == {"header"}

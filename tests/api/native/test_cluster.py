@@ -176,7 +176,7 @@ async def test_a_transfer_that_fails_says_why(wire: Wire) -> None:
     assert (failed.code, failed.metadata["leader"]) == (grpc.StatusCode.UNAVAILABLE, "n2")
 
 
-async def test_hashes_and_who_is_missing(wire: Wire) -> None:
+async def test_hashes_and_the_missing_members(wire: Wire) -> None:
     wire.node.hashes = [StateHash("n1", 9, 4, "ab"), StateHash("n3", 9, 4, "ab")]
     answer = await wire.cluster.StateHash(cluster_pb2.StateHashRequest())
     assert [(found.node, found.index, found.revision, found.digest) for found in answer.hashes] == [

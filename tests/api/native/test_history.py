@@ -167,7 +167,9 @@ async def many(wire: Wire, monkeypatch) -> kv_pb2.ListRequest:
     return kv_pb2.ListRequest(prefix=b"", revision=5, limit=3)
 
 
-async def test_a_listing_of_an_older_revision_takes_several_turns(wire: Wire, monkeypatch) -> None:
+async def test_a_listing_of_an_older_revision_takes_several_loop_iterations(
+    wire: Wire, monkeypatch
+) -> None:
     request = await many(wire, monkeypatch)
     turns, plain = [], StoreView.read_past
 

@@ -106,7 +106,7 @@ async def test_how_a_wait_ends(wire: Wire) -> None:
     await stream.ends()
 
 
-async def test_a_repeated_acquire_returns_the_same_place(wire: Wire) -> None:
+async def test_a_repeated_acquire_returns_the_same_lock_request(wire: Wire) -> None:
     hold(wire)
     first, again = Stream(wire), Stream(wire)
     place = (await first.next()).queued.place
@@ -183,7 +183,9 @@ async def test_without_a_leader_the_stream_ends_unknown(wire: Wire) -> None:
     assert len(wire.node.store.locks) == 2
 
 
-async def test_a_node_that_stops_says_where_to_go_and_keeps_the_place(wire: Wire) -> None:
+async def test_a_node_that_stops_redirects_the_waiter_and_keeps_its_lock_request(
+    wire: Wire,
+) -> None:
     hold(wire)
     stream = Stream(wire)
     await stream.next()
@@ -375,7 +377,7 @@ async def test_check_fence_is_linearizable(wire: Wire) -> None:
     assert len(wire.node.barriers) == 4
 
 
-async def test_describe_shows_who_holds_and_who_waits(wire: Wire) -> None:
+async def test_describe_shows_holders_and_waiters(wire: Wire) -> None:
     wire.node.time_ms = 1_000
     for key, owner in ((b"1", b"me"), (b"2", b"you")):
         wire.node.apply(Acquire(key, (b"l",), ttl_ms=60_000, owner=owner))

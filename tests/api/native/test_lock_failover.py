@@ -228,7 +228,7 @@ def test_a_cancelled_stream_leaves_no_waiter(module_cluster: Cluster) -> None:
     run_with_stubs(module_cluster, part)
 
 
-def test_a_broken_connection_keeps_its_place_in_the_queue(module_cluster: Cluster) -> None:
+def test_a_lock_request_survives_a_broken_connection(module_cluster: Cluster) -> None:
     async def part(stubs: Stubs) -> None:
         holder = Stream(stubs, 0)
         await holder.granted()
@@ -252,7 +252,9 @@ def test_a_broken_connection_keeps_its_place_in_the_queue(module_cluster: Cluste
 
 
 @pytest.mark.parametrize("victim", [0, 1, 2])
-def test_a_waiter_keeps_its_place_when_its_node_is_killed(cluster: Cluster, victim: int) -> None:
+def test_a_waiter_keeps_its_queue_position_when_its_node_is_killed(
+    cluster: Cluster, victim: int
+) -> None:
     """One of the three is the leader."""
 
     async def part(stubs: Stubs) -> None:
@@ -294,7 +296,7 @@ def stopped(nodes: list[Node]) -> Iterator[None]:
             node.resume()
 
 
-def test_waiters_that_reconnect_to_a_stalled_leader_keep_their_places(
+def test_waiters_that_reconnect_to_a_stalled_leader_keep_their_queue_positions(
     cluster: Cluster,
 ) -> None:
     async def part(stubs: Stubs) -> None:

@@ -122,7 +122,7 @@ async def has_waiters(client: AsyncClient, name: str, waiters: int) -> bool:
     return lock is not None and lock.waiter_count == waiters
 
 
-def test_waiters_are_granted_in_the_order_in_which_they_came(
+def test_waiters_are_granted_in_order_of_arrival(
     module_cluster: Cluster,
 ) -> None:
     async def part() -> None:

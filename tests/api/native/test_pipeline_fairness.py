@@ -19,7 +19,7 @@ from tests.support.steady_calls import most_overtaken
 pytestmark = pytest.mark.asyncio
 
 
-async def test_costly_calls_of_one_message_begin_over_several_turns(
+async def test_costly_calls_of_one_message_start_over_several_loop_iterations(
     node: ScriptedNode, wire: Wire, monkeypatch
 ) -> None:
     """1,024 transactions in one turn take 2.4 s, in which a leader is deposed."""

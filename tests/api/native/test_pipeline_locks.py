@@ -36,7 +36,9 @@ def reason(reply: kv_pb2.PipelineReply) -> str:
     return error_pb2.ErrorInfo.FromString(packed.value).reason
 
 
-async def test_a_place_is_followed_until_it_is_granted(pipe: Pipe, node: ScriptedNode) -> None:
+async def test_a_lock_request_is_followed_until_it_is_granted(
+    pipe: Pipe, node: ScriptedNode
+) -> None:
     await pipe.send(acquire(1), acquire(2))
     replies = await pipe.receive(2)
     assert [standing(replies[each]) for each in (1, 2)] == [("granted", False), ("queued", True)]
@@ -52,7 +54,7 @@ async def test_a_place_is_followed_until_it_is_granted(pipe: Pipe, node: Scripte
     assert (await pipe.receive(1))[2].HasField("put")
 
 
-async def test_the_end_of_a_place_is_reported(pipe: Pipe, node: ScriptedNode) -> None:
+async def test_the_end_of_a_lock_request_is_reported(pipe: Pipe, node: ScriptedNode) -> None:
     await pipe.send(acquire(1), acquire(2), acquire(3, wait_ms=0))
     replies = await pipe.receive(3)
     assert standing(replies[3]) == ("ended", False)
@@ -117,7 +119,7 @@ async def test_a_node_that_stops_ends_each_waiting_acquire(pipe: Pipe, node: Scr
 
 
 @pytest.mark.tier("slow")
-async def test_a_place_that_is_refused(pipe: Pipe, node: ScriptedNode) -> None:
+async def test_a_lock_request_that_is_refused(pipe: Pipe, node: ScriptedNode) -> None:
     node.script = [RequestFailure(Reason.NO_QUORUM, Outcome.NOT_APPLIED, "nobody")]
     await pipe.send(acquire(1))
     assert reason((await pipe.receive(1))[1]) == "NO_QUORUM"

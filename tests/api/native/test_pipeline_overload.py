@@ -120,7 +120,7 @@ class TestBounds:
         assert 64 <= taken <= 64 + written + 16
 
 
-async def test_the_rest_of_a_message_of_places_is_refused_unread(
+async def test_the_rest_of_a_message_of_lock_requests_is_refused_unread(
     node: ScriptedNode, pipe: Pipe
 ) -> None:
     def full(command: Command, deadline: float, done: Done, *_: str) -> None:

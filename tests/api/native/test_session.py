@@ -130,7 +130,7 @@ async def test_a_session_is_opened_used_and_closed(wire: Wire) -> None:
     assert failed.metadata["outcome"] == "UNKNOWN"
 
 
-async def test_another_request_under_the_same_identity_is_refused(wire: Wire) -> None:
+async def test_another_request_under_the_same_request_id_is_refused(wire: Wire) -> None:
     await wire.kv.Put(kv_pb2.PutRequest(key=b"k", identity=of_key(b"x")))
     failed = await failing(wire.kv.Put(kv_pb2.PutRequest(key=b"other", identity=of_key(b"x"))))
     assert (failed.code, failed.info.reason) == (StatusCode.INVALID_ARGUMENT, "KEY_REUSED")
@@ -150,7 +150,7 @@ async def test_a_stored_refusal_is_returned_again_and_marked(wire: Wire) -> None
     assert resolved.refused.message == first.message
 
 
-async def test_an_unknown_identity_is_invalidated(wire: Wire) -> None:
+async def test_an_unknown_request_id_is_invalidated(wire: Wire) -> None:
     answer = await resolve(wire, of_key(b"never"))
     assert not answer.answered
     assert answer.WhichOneof("reply") is None
@@ -216,7 +216,7 @@ BAD_IDENTITIES = {
 
 
 @pytest.mark.parametrize("case", BAD_IDENTITIES)
-async def test_a_malformed_identity_is_refused(wire: Wire, case) -> None:
+async def test_a_malformed_request_id_is_refused(wire: Wire, case) -> None:
     identity, text = BAD_IDENTITIES[case]
     for call in (
         wire.kv.Put(kv_pb2.PutRequest(key=b"k", identity=identity)),

@@ -99,7 +99,7 @@ async def test_the_other_branch_has_the_failed_condition(wire: Wire) -> None:
     assert answer.header.revision == 2
 
 
-async def test_a_refused_operation_refuses_all_and_names_its_place(wire: Wire) -> None:
+async def test_a_refused_operation_refuses_all_and_names_its_position(wire: Wire) -> None:
     await wire.kv.Put(kv_pb2.PutRequest(key=b"text", value=b"abc"))
     failed = await failing(wire.kv.Txn(kv_pb2.TxnRequest(then=[put(b"a"), add(b"text", 1)])))
     assert (failed.code, failed.info.reason) == (StatusCode.FAILED_PRECONDITION, "WRONG_TYPE")
@@ -160,7 +160,7 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize("case", MALFORMED)
-async def test_a_malformed_transaction_names_the_place(wire: Wire, case) -> None:
+async def test_a_malformed_transaction_names_the_position(wire: Wire, case) -> None:
     request, text = MALFORMED[case]
     failed = await failing(wire.kv.Txn(request))
     assert (failed.code, failed.info.reason) == (StatusCode.INVALID_ARGUMENT, "INVALID")

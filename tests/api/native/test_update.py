@@ -241,7 +241,9 @@ BAD_CONDITIONS = {
 
 
 @pytest.mark.parametrize("case", BAD_CONDITIONS)
-async def test_a_bad_condition_names_place_allowed_and_given(wire: Wire, case) -> None:
+async def test_a_bad_condition_names_its_position_and_the_allowed_and_given_values(
+    wire: Wire, case
+) -> None:
     condition, text = BAD_CONDITIONS[case]
     failed = await failing(wire.kv.Update(subtract(1, condition)))
     assert (failed.code, failed.info.reason) == (StatusCode.INVALID_ARGUMENT, "INVALID")

@@ -51,7 +51,7 @@ async def test_keys_have_their_own_addresses_and_headers(client):
     assert sent[-1][:2] == ("GET", "/v1/watch?prefix=a%20b%2F&after=1")
 
 
-async def test_what_they_cannot_say_is_called_by_name(client):
+async def test_calls_without_a_rest_route_use_the_rpc_route(client):
     kv, sent = client
     await kv.put("k", "x")
     assert (await kv.get("k", revision=2)).value == b"x"

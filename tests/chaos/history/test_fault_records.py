@@ -8,7 +8,7 @@ from kvraft_chaos.history.events import HistoryError
 from kvraft_chaos.history.run_directory import Mark, Marks, load_marks
 
 
-def test_marks_can_be_read_again_and_reach_the_listener(tmp_path):
+def test_fault_records_can_be_read_again_and_reach_the_listener(tmp_path):
     path, heard = tmp_path / "faults.jsonl", []
     with Marks(path, heard.append, now_ns=lambda: 7) as marks:
         marks.add("strike", "kill", stroke=3, detail="n1", nodes=("n1",))

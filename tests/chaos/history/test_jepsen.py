@@ -240,7 +240,7 @@ def test_the_initial_value_is_stated_or_in_doubt(judged, texts, initial, verdict
         ("\n".join(maps(calls("0 acquire [1 nil]", "1 acquire"))), "acquire must be a pair, not"),
     ],
 )
-def test_what_cannot_be_judged_is_one_line_of_error(tmp_path, text, words):
+def test_an_unusable_history_gives_a_one_line_error(tmp_path, text, words):
     file = tmp_path / "history.edn"
     file.write_text(text)
     told = verify(file)

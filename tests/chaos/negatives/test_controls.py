@@ -77,7 +77,7 @@ def cas(expect):
     return Call("cas", "k", {"value": "new", "expect": expect})
 
 
-def test_clients_without_identities_retry_until_they_get_an_answer(monkeypatch):
+def test_clients_without_request_ids_retry_until_they_get_an_answer(monkeypatch):
     call = Call("update", "k", {"append": "1;"})
     store = Store(
         monkeypatch, UNKNOWN, UNKNOWN, Answer("fail", error="unreachable"), Answer("ok", {})

@@ -156,7 +156,7 @@ def test_a_mistake_in_a_command_is_named_before_anything_runs(on, says):
 
 
 @pytest.mark.parametrize("option", ["--on=kill=x", "--ca=x", "--cert=x", "--key=x", "--cluster=x"])
-def test_what_only_your_own_cluster_needs_is_refused_without_it(option):
+def test_the_options_of_an_external_cluster_need_endpoints(option):
     refused = CliRunner().invoke(app, ["chaos", "run", "--workload=mix", option])
     name = option.partition("=")[0]
     assert (refused.exit_code, refused.stderr) == (

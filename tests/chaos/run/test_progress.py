@@ -26,7 +26,7 @@ def board(clock):
     return recorder, Scoreboard(recorder, now_ns=clock)
 
 
-def test_marks_update_the_leader_and_the_active_faults():
+def test_fault_records_update_the_leader_and_the_active_faults():
     clock = Clock()
     _, seen = board(clock)
     clock.now += 2 * S

@@ -224,7 +224,7 @@ def test_a_toxicity_of_zero_affects_no_connection(proxies, upstream):
         assert echo(sock, b"spared") == b"spared"
 
 
-def test_toxics_stack_in_the_order_they_came(proxies, upstream):
+def test_toxics_stack_in_the_order_of_their_creation(proxies, upstream):
     name, address = proxied(proxies, upstream)
     with connect(address) as sock:
         assert echo(sock, b"plain") == b"plain"

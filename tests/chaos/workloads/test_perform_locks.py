@@ -188,7 +188,7 @@ async def test_a_watch_continues_where_the_previous_call_ended(performer):
 
 
 @pytest.mark.parametrize("how", ["another place", "anew"])
-async def test_a_watch_begins_anew(performer, how):
+async def test_a_watch_restarts_on_request_or_at_another_revision(performer, how):
     await told(performer, "put", "w/a", value="1")
     first = await watched(performer, 1)
     before = performer._resources.watches["w/"]

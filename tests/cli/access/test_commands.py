@@ -105,7 +105,7 @@ def test_an_ordinary_mistake_is_answered_with_advice(tmp_path, line, advice):
 
 
 @pytest.mark.parametrize("command", ["get a", "status"])
-def test_a_caller_with_a_wrong_credential_is_not_told_to_give_one(node, tmp_path, command):
+def test_the_error_for_a_wrong_credential_does_not_ask_for_one(node, tmp_path, command):
     node.user("ann", "read a")
     (tmp_path / "wrong").write_text(wrong := node.admin_token[:-16] + "0" * 16)
     for options, variables in (

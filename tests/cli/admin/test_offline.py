@@ -42,7 +42,7 @@ def test_a_node_that_runs_is_named(kvraft, directory, words, advice):
 
 
 @pytest.mark.parametrize("words", [["hash"], ["snapshot", "save", "backup"]])
-def test_who_reads_damaged_data_is_sent_to_another_node_not_to_a_cluster(kvraft, directory, words):
+def test_the_error_for_damaged_data_advises_another_node_not_a_cluster(kvraft, directory, words):
     directory.close()
     open_contents(OsDisk(), directory)
     Path(directory.snapshot_path, "CURRENT").write_bytes(b"rotten")

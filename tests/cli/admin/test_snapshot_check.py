@@ -134,7 +134,7 @@ def test_an_incomplete_backup_is_refused_by_name(kvraft, backup, changed, why):
     assert "--rejoin" not in refused.stderr, "that is for the files of a node"
 
 
-def test_what_may_be_packed_or_encrypted_need_not_be_thrown_away(kvraft, backup):
+def test_the_error_for_an_unknown_format_advises_unpacking_or_decrypting(kvraft, backup):
     backup.write_bytes(base64.encodebytes(backup.read_bytes()))
 
     assert (

@@ -36,7 +36,7 @@ def tell(node, **told):
         ),
     ],
 )
-def test_an_unfinished_change_is_told(kvraft, node, voters, learners, said):
+def test_an_unfinished_change_is_reported(kvraft, node, voters, learners, said):
     tell(node, voters=voters, learners=learners, quorum_reachable=True)
     result = kvraft("status")
 

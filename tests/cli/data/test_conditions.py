@@ -241,7 +241,7 @@ def test_the_same_command_with_the_same_key_is_done_once(kvraft, node, words):
     assert [name for name, _ in node.calls if name == "Open"] == []
 
 
-def test_what_somebody_has_typed_stands_beside_the_condition(kvraft):
+def test_user_input_is_bound_as_a_parameter_of_the_condition(kvraft):
     typed = 'x" or exists("k'
     kvraft("put", "k", typed)
     free = ("--if", "value = :who", "--text", f"who={typed}")
@@ -267,7 +267,7 @@ def test_what_somebody_has_typed_stands_beside_the_condition(kvraft):
         (("--if", "value = :who"), "--if: no value is given for :who"),
     ],
 )
-def test_a_value_without_a_place_is_refused(kvraft, node, options, problem):
+def test_a_value_without_a_placeholder_is_refused(kvraft, node, options, problem):
     refused = kvraft("put", "k", "v", *options)
 
     assert refused.exit_code != 0

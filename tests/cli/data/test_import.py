@@ -66,7 +66,7 @@ def test_files_of_other_stores_are_loaded(kvraft, form, tmp_path):
     assert kvraft("get", "--raw", "app/bin").stdout_bytes == b"\0\xff"
 
 
-def test_what_list_prints_is_loaded_again(kvraft, tmp_path):
+def test_the_output_of_list_can_be_imported(kvraft, tmp_path):
     for key, value in DATA.items():
         kvraft("put", key, "-", stdin=value)
     listed, got = kvraft("list", "-o", "json").stdout, kvraft("get", "ключ", "-o", "json").stdout
@@ -302,7 +302,7 @@ def test_a_key_written_meanwhile_is_not_replaced(kvraft, node, tmp_path):
     assert node.store.entries[b"app/name"].value == b"mine"
 
 
-def test_an_interrupted_import_says_how_far_it_came_and_goes_on(
+def test_an_interrupted_import_reports_its_progress_and_resumes(
     kvraft, node, tmp_path, monkeypatch
 ):
     monkeypatch.setattr(importing, "OPERATIONS", 2)
@@ -326,7 +326,7 @@ def test_transactions_are_as_large_as_a_request_may_be(kvraft, node, tmp_path):
     assert sum(name != "Status" for name, _ in node.calls) < 20
 
 
-def test_ctrl_c_says_how_far_it_came(begin, node, tmp_path):
+def test_ctrl_c_reports_the_progress(begin, node, tmp_path):
     entries = [{"key": f"{number:03}", "flags": 0} for number in range(300)]
     (tmp_path / "f").write_text(json.dumps(entries))
     node.script["Txn"] = [None, *[node.hang] * 1_000]

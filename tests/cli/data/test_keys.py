@@ -82,7 +82,7 @@ def test_an_omitted_value_is_reported(kvraft, node):
     assert "(omitted)" in kvraft("get", "k").stdout
 
 
-def test_a_table_shows_the_beginning_of_a_large_value(kvraft):
+def test_a_table_truncates_a_large_value(kvraft):
     kvraft("put", "k", "-", stdin="x" * 100_000)
     shown = kvraft("get", "k").stdout
     assert "... (100000 bytes)" in shown

@@ -68,7 +68,7 @@ def test_the_question_goes_to_the_cluster_that_was_written_to(kvraft, node):
     assert by_variable[5:] == ["--endpoints", node.endpoint]  # it may be gone with the command
 
 
-def test_an_identity_that_the_store_does_not_know_is_invalidated(kvraft, node):
+def test_a_request_id_that_the_store_does_not_know_is_invalidated(kvraft, node):
     words = ["outcome", "--idempotency-key", "late", "--sent-at", str(int(time.time()))]
     asked = kvraft(*words, "-o", "json")
     people = kvraft(*words)

@@ -164,7 +164,7 @@ def test_ctrl_c_ends_it_where_an_exception_would_be_swallowed(kvraft, node):
     assert (run.returncode, run.stdout) == (0, "")
 
 
-def test_a_watch_can_begin_with_what_is_there(kvraft, node):
+def test_a_watch_can_start_with_the_current_entries(kvraft, node):
     kvraft("put", "k", "a")
     with watching(node, "k", "--current", "--previous") as process:
         assert process.stdout.readline() == "2 put k a (current)\n"

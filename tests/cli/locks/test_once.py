@@ -156,7 +156,7 @@ def test_other_machines_do_not_wait_for_a_run_that_has_started(kv, tmp_path):
 
 
 @pytest.mark.parametrize(("period", "is_kept"), [("minute", False), ("hour", False), ("day", True)])
-def test_what_runs_often_is_forgotten_after_a_day(node, kv, period, is_kept):
+def test_the_records_of_short_periods_expire_after_a_day(node, kv, period, is_kept):
     assert kvraft("once", "report", "--per", period, "--timezone", "UTC", "--", "true")[0] == 0
     (marker,) = kv.list("kvraft/once/")
     assert (not marker.lease_id) == is_kept

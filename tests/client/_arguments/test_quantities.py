@@ -157,7 +157,7 @@ def test_a_long_integer_is_shown_by_its_length():
     assert shown(1.5) == "1.5"
 
 
-def test_an_identity_may_be_of_other_integers_too():
+def test_a_request_id_may_be_of_other_integers_too():
     session = identity_proto(SessionIdentity(Int64(7), Size.FIVE)).session
     assert (session.session_id, session.sequence) == (7, 5)
 

@@ -101,7 +101,7 @@ def test_a_key_returns_although_its_history_was_compacted(start):
 
 
 @pytest.mark.usefixtures("frequent_renewals")
-def test_a_key_that_is_refused_after_its_loss_is_told_of_once(kv, kvraft_store, caplog):
+def test_a_key_that_is_refused_after_its_loss_is_logged_once(kv, kvraft_store, caplog):
     with kv.announce("workers/7", "up", ttl=60.0):
         kv.guard("workers/", lock="boss")
         kvraft_store.end_lease(kv.get("workers/7").lease_id)
@@ -111,7 +111,7 @@ def test_a_key_that_is_refused_after_its_loss_is_told_of_once(kv, kvraft_store, 
     assert caplog.text.count("could not be written again") == 1
 
 
-def test_what_is_not_announced_leaves_no_lease(kv):
+def test_a_refused_announcement_leaves_no_lease(kv):
     kv.guard("workers/", lock="boss")
     with pytest.raises(FenceRequired), kv.announce("workers/7", "up", ttl=10.0):
         raise AssertionError("the body must not run")

@@ -61,7 +61,7 @@ def identities(node, method="Put"):
         ("Revoke", lambda kv: kv.kv.leases.revoke(100)),
     ],
 )
-def test_every_mutation_has_an_identity(start, connect, method, call):
+def test_every_mutation_has_a_request_id(start, connect, method, call):
     node = start()
     node.store.grant(100, 5_000)
     kv = connect(node)
@@ -90,7 +90,7 @@ def test_a_lost_reply_is_requested_again_and_has_one_effect(start, connect, fail
     assert (kv.metrics().retried_unknown, kv.metrics().replayed) == (1, int(done))
 
 
-def test_without_identities_a_repeated_call_has_two_effects(start, connect):
+def test_without_request_ids_a_repeated_call_has_two_effects(start, connect):
     node = start()
     node.script["Update"] = [lost(LOST)]
     kv = connect(node, exactly_once=False)

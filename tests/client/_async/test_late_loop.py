@@ -139,7 +139,7 @@ def test_many_leases_share_messages(start):
     asyncio.run(main())
 
 
-def test_what_was_released_is_not_renewed(start):
+def test_the_lease_of_a_released_lock_is_not_renewed(start):
     node, clock = start(), Clock()
 
     async def main():

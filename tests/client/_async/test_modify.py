@@ -233,7 +233,7 @@ def test_a_caller_whose_time_is_over_leaves_the_queue(start):
 
 
 @pytest.mark.usefixtures("few_tries")
-def test_an_unknown_outcome_has_its_identity(start):
+def test_an_unknown_outcome_has_its_request_id(start):
     node = start()
     node.script["CompareAndSet"] = [bare(grpc.StatusCode.UNAVAILABLE)] * 100
     with Client(node.endpoint) as kv, pytest.raises(OutcomeUnknown) as raised:
@@ -257,7 +257,7 @@ def test_writers_queue_after_many_conflicts():
     assert not rare.queueing
 
 
-def test_turns_are_taken_in_order_and_passed_on_by_whoever_leaves():
+def test_turns_are_taken_in_order_and_passed_on_by_a_caller_that_leaves():
     line, woken = KeyQueue(64), []
     places = [Waiter(lambda number=number: woken.append(number)) for number in range(4)]
     for place in places:

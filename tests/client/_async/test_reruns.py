@@ -111,7 +111,7 @@ def test_a_commit_in_a_turn_reports_its_own_revision(node, kv, change, has_lapse
 
 
 @pytest.mark.parametrize("write", [lambda _: None, lambda t: t.require(exists("absent"))])
-def test_a_run_that_commits_nothing_releases_its_turn_and_its_place(node, kv, write):
+def test_a_run_that_commits_nothing_releases_its_turn_and_its_queue_position(node, kv, write):
     with suppress(ConditionFailed):
         kv.run_transaction(losing(node, 2, write))
     until(lambda: not node.store.lock_requests)

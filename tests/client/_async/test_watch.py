@@ -106,7 +106,7 @@ def test_the_patience_of_a_watch_must_be_positive(store, patience):
             assert watch.revision == 1
 
 
-def test_the_patience_counts_anew_for_each_outage(start):
+def test_the_patience_starts_again_for_each_outage(start):
     node, clock = start(), Clock()
     with Client(node.endpoint, clock=clock) as kv, kv.watch(prefix="k/", patience=60.0) as watch:
         for _ in range(3):
@@ -322,7 +322,7 @@ def test_a_start_in_the_future_is_kept_across_reconnects():
 # -- beginning with what is there
 
 
-def test_a_watch_can_begin_with_what_is_there(store):
+def test_a_watch_can_start_with_the_current_entries(store):
     with Client(store.endpoints) as kv:
         kv.put("k/2", "b")
         kv.put("k/1", "a")
@@ -347,7 +347,7 @@ def test_a_watch_can_begin_with_what_is_there(store):
 
 
 @pytest.mark.parametrize("of", [{"key": "k"}, {"range": ("k", "l")}, {"prefix": "k"}])
-def test_where_nothing_is_there_a_watch_begins_with_the_first_change(store, of):
+def test_without_current_entries_a_watch_starts_with_the_first_change(store, of):
     with Client(store.endpoints) as kv:
         kv.put("j", "other")
         kv.put("l", "other")
@@ -359,7 +359,7 @@ def test_where_nothing_is_there_a_watch_begins_with_the_first_change(store, of):
 
 
 @pytest.mark.tier("slow")
-def test_what_is_there_comes_in_pages_and_across_failures(start):
+def test_current_entries_arrive_in_pages_and_across_failures(start):
     nodes = start(3)
     with Client([node.endpoint for node in nodes]) as kv:
         write(kv, 30)
@@ -375,7 +375,7 @@ def test_what_is_there_comes_in_pages_and_across_failures(start):
         watch.close()
 
 
-def test_a_watch_of_what_is_there_has_no_other_beginning(store):
+def test_a_watch_of_current_entries_refuses_conflicting_options(store):
     with Client(store.endpoints) as kv:
         for other in ({"start_revision": 1}, {"puts": False}):
             with pytest.raises(InvalidRequest, match="cannot be combined with start_revision"):

@@ -42,7 +42,7 @@ def test_the_tunnel_of_the_manual_leads_to_the_node(start):
         assert kv.put("k", "v").version == 1
 
 
-def test_what_a_client_draws_can_be_repeated(start):
+def test_a_seeded_client_generates_the_same_ids(start):
     def drawn():
         node = start()
         with Client(node.endpoint, sessions=False, random=Random(7)) as kv:

@@ -66,7 +66,7 @@ def test_only_failures_of_nodes_are_hints(reason, hints):
     assert is_hint(Failure("UNAVAILABLE", "", "a", sent=True, reason=reason)) is hints
 
 
-def test_clients_do_not_look_in_step():
+def test_clients_do_not_poll_in_step():
     assert REFRESH_S / 2 < pause_s(0.0) < pause_s(0.99) <= REFRESH_S
 
 

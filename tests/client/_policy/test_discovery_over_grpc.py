@@ -177,7 +177,7 @@ def test_a_node_without_a_majority_still_shows_the_way(cluster, connect):
     idle_until_it_uses(kv, n2, n3)
 
 
-def test_a_failure_makes_it_look_at_once(cluster, connect, monkeypatch):
+def test_a_failure_triggers_a_poll_at_once(cluster, connect, monkeypatch):
     monkeypatch.setattr(discovery, "REFRESH_S", 3_600.0)
     kv = connect(*cluster.nodes.values(), discover=True)
     kv.put("k", "v")

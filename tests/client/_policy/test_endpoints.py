@@ -193,7 +193,7 @@ def test_a_refusal_shows_that_the_endpoint_works():
     assert not endpoints.wants_probe("a:1", 4.0, ready=True, mutation=True)
 
 
-def test_terms_start_anew_with_another_cluster():
+def test_terms_are_reset_for_another_cluster():
     """Otherwise a client that is open during a restore would never learn the new leader."""
     with Client(ALL) as kv:
         for cluster_id, term, leader in ((7, 9, "na"), (8, 1, "nb")):

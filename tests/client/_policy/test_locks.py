@@ -78,7 +78,7 @@ def test_the_client_waits_slightly_longer_than_the_store():
     assert bounded.limit_s(136.0) == -1.0
 
 
-def test_a_lost_place_is_requested_anew_while_there_is_time():
+def test_a_lost_lock_request_is_repeated_while_there_is_time():
     assert acquisition().may_ask_again(1e6)
     assert acquisition(30.0).may_ask_again(129.9)
     assert not acquisition(30.0).may_ask_again(130.0)

@@ -143,7 +143,7 @@ def test_a_call_cancelled_before_sending_was_not_sent(harness):
     assert harness.window.take() == [other]
 
 
-def test_a_call_cancelled_after_sending_keeps_its_place_until_the_reply(harness):
+def test_a_call_cancelled_after_sending_keeps_its_slot_until_the_reply(harness):
     calls = [harness.enter(number) for number in range(pipeline.CALLS_MAX)]
     while harness.window.take():
         pass

@@ -48,7 +48,7 @@ def test_a_refusal_settles_earlier_copies_only_for_some_reasons(before, last, ou
     assert call.outcome == outcome
 
 
-def test_an_identity_is_not_sent_again_after_its_retention():
+def test_a_request_id_is_not_sent_again_after_its_retention():
     call = attempts(timeout_s=1_000.0)
     assert call.limit(10.0) > 0
     assert fail(call, LOST, now=11.0) is not None

@@ -42,7 +42,7 @@ def test_neither_distance_nor_a_stall_of_the_client_counts_as_silence():
         assert doubt.witness(1.2, ["b:1"]) == "b:1"
 
 
-def test_no_further_witness_is_asked_about_a_node_that_another_node_still_hears():
+def test_no_further_witness_is_asked_about_a_node_that_a_peer_still_reaches():
     for age_s, witness in [(0.05, None), (0.4, "b:1")]:
         doubt = asked()
         doubt.testified(replace(SAME_LEADER, contact_ages_s={"a": age_s}), 0.3, 0.31)
@@ -67,7 +67,7 @@ def test_a_busy_node_behind_a_load_balancer_causes_one_new_connection_a_second()
     assert dials == 3
 
 
-def test_the_link_is_tested_although_another_node_still_hears_the_node():
+def test_the_link_is_tested_although_a_peer_still_reaches_the_node():
     doubt = asked()
     doubt.testified(replace(SAME_LEADER, contact_ages_s={"a": 0.05}), 2.1, 2.11)
     assert doubt.starts_dial(2.2, 2.0)

@@ -108,6 +108,6 @@ with MemoryStore() as store:
 """
 
 
-def test_a_forked_process_is_told_that_the_store_is_not_its_own():
+def test_a_forked_process_cannot_use_its_parents_store():
     done = run_python("-c", FORKS, timeout=30, check=True)
     assert done.stdout == "True\nTrue\n"

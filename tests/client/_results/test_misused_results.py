@@ -183,7 +183,7 @@ def test_a_check_that_passes_is_true(kv):
         assert lease.check()
 
 
-def test_a_service_that_stops_before_its_work_began_hears_nothing(kv):
+def test_a_service_that_stops_before_its_work_began_gets_no_warning(kv):
     kv.lock("job").release()
     kv.election("job").resign()
 
@@ -197,7 +197,7 @@ def test_a_text_that_shows_bytes_is_a_text(kv):
 # -- late
 
 
-def test_a_mistake_in_a_list_is_told_where_it_stands(kv):
+def test_an_invalid_listing_raises_at_the_call(kv):
     with pytest.raises(InvalidRequest):
         kv.list("a", start="b")
 
@@ -228,7 +228,7 @@ def test_work_that_has_not_run_is_not_marked_as_done(kv):
 
 
 @pytest.mark.parametrize("number", [2.5, 2.0, True, None, "two"])
-def test_what_cannot_be_counted_is_not_opened(kv, number):
+def test_opening_a_recipe_requires_an_integer(kv, number):
     for opening in (
         Seats(kv, "show").open,
         Quota(kv, "calls", "eu", chunk=1).open,
@@ -429,7 +429,7 @@ def test_a_backup_that_never_began_leaves_no_file(kv, tmp_path):
     [lambda kv: kv.list_locks(), lambda kv: kv.leases.list(), lambda _: conditions.value("k")],
     ids=["locks", "leases", "place"],
 )
-def test_what_has_not_been_read_has_no_truth_value(store, connect, create):
+def test_an_unevaluated_object_has_no_truth_value(store, connect, create):
     with pytest.raises(TypeError, match=r"no truth value|only the store knows"):
         bool(create(connect(store).kv))
 

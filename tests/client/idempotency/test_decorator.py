@@ -83,7 +83,7 @@ def test_a_repeated_call_gets_the_first_answer(define, node, monkeypatch):
     assert len(node.submitted) - before == 3  # one for the repeated call, two for the new one
 
 
-def test_what_failed_is_listed_and_waits_for_somebody_who_settles_it(define, kv):
+def test_a_failed_run_is_listed_until_it_is_settled(define, kv):
     calls = []
 
     def charge(order, cents=1, note=None):
@@ -205,7 +205,7 @@ def test_changes_in_the_store_come_with_the_end_or_not_at_all(define, kv):
     assert kv.get("stock") == "4"
 
 
-def test_what_is_no_change_is_refused_and_the_call_counts_as_failed(define):
+def test_a_write_of_a_non_operation_is_refused_and_fails_the_run(define):
     """A list of them, where each is an argument of its own."""
     taken = define(
         lambda order, cents=1: this_run().write([operations.delete("a")]), "t", key="order"
@@ -403,7 +403,7 @@ def losing(node, monkeypatch, few_tries):
     return lost
 
 
-def test_a_call_of_which_nobody_knows_whether_it_was_begun_has_not_begun(define, kv, losing):
+def test_a_call_whose_start_has_an_unknown_outcome_does_not_run(define, kv, losing):
     charged = define(lambda order, cents=1: order, "charge", key="order")
     assert charged("first") == "first"
     losing.set()
@@ -480,7 +480,7 @@ def test_a_change_with_a_lease_that_has_ended_is_refused(define, kv):
 
 
 @pytest.mark.parametrize("changes", [(), (operations.put("stock", "1"),)])
-def test_an_end_that_the_store_refuses_for_good_counts_as_crashed(define, kv, changes):
+def test_a_run_whose_commit_is_permanently_refused_counts_as_crashed(define, kv, changes):
     def charge(order, cents=1):
         this_run().write(*changes)
         if order == "a":
@@ -508,7 +508,7 @@ def test_an_end_that_is_refused_in_the_background_counts_as_crashed(kv, losing):
     until(lambda: [job.state for job in Runs(kv).list()] == ["crashed"])
 
 
-def test_an_error_with_half_a_character_is_told_too(define, kv):
+def test_an_error_with_a_lone_surrogate_is_recorded(define, kv):
     def read(order, cents=1):
         raise FileNotFoundError("\udcff")
 

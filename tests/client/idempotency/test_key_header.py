@@ -139,7 +139,7 @@ def test_a_setting_that_finds_no_caller_is_logged_once(node, shop, caplog, frame
     assert f"option caller={caller!r}" in logged
 
 
-def test_what_did_not_end_well_is_listed_and_not_repeated(web, shop, kv):
+def test_failed_requests_are_listed_and_not_repeated(web, shop, kv):
     assert web.request("/broken", **ANN)[::2] == (500, b"sorry")
     with suppress(ZeroDivisionError):  # Starlette hands it on to the server
         assert web.request("/raises", **ANN)[0] == 500

@@ -139,7 +139,7 @@ def test_waiting_ends_with_a_new_item(queue):
         assert waits.result(30)
 
 
-def test_what_cannot_be_an_item_is_refused(kv, queue):
+def test_an_invalid_item_is_refused(kv, queue):
     with pytest.raises(InvalidRequest, match="contain no '/'"):
         queue.add(b"", "a/b")
     with pytest.raises(InvalidRequest, match="non-empty"):
@@ -152,7 +152,7 @@ def test_what_cannot_be_an_item_is_refused(kv, queue):
         Queue(kv, "mails", pause=0.5)
 
 
-def test_places_are_held_all_or_none(node, kv):
+def test_seats_are_held_all_or_none(node, kv):
     hall = Bookings(kv, "hall", capacity=5)
     assert hall.hold("ann", 3, ttl=60.0)
     assert hall.hold("ann", 3, ttl=60.0)

@@ -214,7 +214,7 @@ def test_align_restarts_where_the_log_differs_or_ends():
         assert [entry[1:] for entry in again.entries] == [(index, term)]
 
 
-def test_align_takes_the_term_of_a_snapshot_that_the_log_has_not_heard_of():
+def test_align_adopts_the_term_of_a_snapshot_that_is_newer_than_the_log():
     """The crash came between the fsync of an installed snapshot and that of the log's new term."""
     journal = filled(5)
     term = journal.vote.term
@@ -389,7 +389,7 @@ def test_slices_from_disk_are_bounded_and_never_too_short():
     )
 
 
-def test_what_is_not_applied_or_not_durable_stays_in_memory():
+def test_entries_stay_in_memory_until_they_are_applied_and_durable():
     for applied, durable in ((1, 10**6), (200, 0)):
         journal = Journal(Log(), Flow(log_tail_bytes=0), applied=lambda applied=applied: applied)
         for index in range(2, 200):

@@ -98,7 +98,7 @@ def test_peers_are_sent_to_in_the_order_of_their_names(monkeypatch):
     assert [peer for peer, _ in raw.take("append_entries")][:4] == list("bcde")
 
 
-def test_what_a_majority_holds_moves_no_next_index(raw):
+def test_a_majoritys_match_index_moves_no_next_index(raw):
     raw.lead()
     for at in range(3):
         raw.core.propose(b"%d" % at)

@@ -61,7 +61,7 @@ def test_an_idle_follower_takes_no_ticks(counted):
     assert counted.turns(*[1.0] * 50) == 0
 
 
-def test_a_follower_applies_what_is_committed_in_the_next_turn(counted):
+def test_a_follower_applies_committed_entries_in_the_next_loop_iteration(counted):
     counted.core.append("b", 1, (1, 0), entries((2, 1)), 0)
     counted.rest()
     counted.core.append("b", 1, (2, 1), [], 2)
@@ -76,7 +76,7 @@ def test_an_idle_leader_takes_one_tick_per_heartbeat(counted):
     assert counted.turns(*[HEARTBEAT / 10] * 100) in (9, 10, 11)
 
 
-def test_a_proposal_leaves_in_the_next_turn(counted):
+def test_a_proposal_leaves_in_the_next_loop_iteration(counted):
     counted.lead()
     counted.rest()
     counted.core.propose(b"x")
@@ -85,7 +85,7 @@ def test_a_proposal_leaves_in_the_next_turn(counted):
     assert [one[0][0] for one in sent] == [wrap(b"x")] * 2
 
 
-def test_only_a_match_index_beyond_the_commit_index_takes_effect_in_the_next_turn(counted):
+def test_only_a_match_index_beyond_the_commit_index_takes_effect_in_the_next_iteration(counted):
     counted.lead()
     counted.core.propose(b"x")
     counted.rest()

@@ -24,7 +24,7 @@ def test_the_starts_of_a_log():
     assert [bool(one.digest) for one in starts] == [False, True, False, True]
 
 
-def test_what_is_not_committed_may_go_yet():
+def test_the_start_of_an_uncommitted_term_is_provisional():
     starts = term_starts(log(1, 1, 2, 2), (), 4)
     assert starts[-1] == TermStart(4, 2, 0)
 
@@ -35,7 +35,7 @@ def test_a_trimmed_log_knows_them_from_before():
     assert term_starts(entries[3:], before, 7) == before
 
 
-def test_starts_with_a_gap_are_not_told():
+def test_term_starts_with_a_gap_are_omitted():
     entries = log(1, 1, 1, 3, 4, 4)
     before = term_starts(entries, (), 3)
     assert [one.log_index for one in term_starts(entries[5:], before, 7)] == []
@@ -62,7 +62,7 @@ terms = st.lists(st.integers(0, 2), min_size=1, max_size=12)
 
 @pytest.mark.tier("slow")
 @given(common=terms, mine=terms, theirs=terms, trimmed=st.integers(0, 30))
-def test_diverged_logs_are_told_apart(common, mine, theirs, trimmed):
+def test_diverged_logs_are_distinguished(common, mine, theirs, trimmed):
     """Two logs with a common beginning differ, even if they were trimmed."""
 
     def grown(steps, salt):

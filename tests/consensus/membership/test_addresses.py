@@ -24,7 +24,7 @@ def tried(book, peer="b"):
     return found
 
 
-def test_what_a_peer_says_comes_first_then_the_settings_then_the_log():
+def test_advertised_addresses_come_first_then_the_settings_then_the_log():
     book = book_of(Addresses("a:1", {"b": "b:0"}))
     assert (tried(book), tried(book, "c"), tried(book, "x")) == (["b:0", "b:1"], ["c:1"], [""])
 
@@ -35,7 +35,7 @@ def test_what_a_peer_says_comes_first_then_the_settings_then_the_log():
     assert book.address("b") == "b:0", "what has failed is not tried first again"
 
 
-def test_an_address_that_is_heard_during_a_failing_dial_is_tried_next():
+def test_an_address_that_is_advertised_during_a_failing_dial_is_tried_next():
     book = book_of(Addresses("a:1", {"b": "b:0"}))
     dialled = book.address("b")
     book.learn("b", "b:2")

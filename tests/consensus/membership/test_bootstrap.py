@@ -19,7 +19,7 @@ def begin(world, name, *absent):
     return ask(world, name, lambda engine: engine.bootstrap(absent))
 
 
-def test_nobody_votes_before_all_have_been_heard(cluster):
+def test_no_node_votes_before_all_initial_members_are_reachable(cluster):
     cluster.restart("A", "B")
     cluster.run(8.0)
     assert cluster.leader() is None
@@ -62,13 +62,13 @@ def test_a_missing_member_can_be_given_up_once(cluster):
     assert problems(cluster, "C") == ""
 
 
-def test_one_node_alone_begins_no_cluster(cluster):
+def test_one_node_alone_bootstraps_no_cluster(cluster):
     cluster.restart("A")
     cluster.run(1.0)
     assert "a majority of the members must be reachable" in begin(cluster, "A", "B", "C")
 
 
-def test_all_nodes_may_crash_after_the_first_has_heard_everybody(cluster):
+def test_all_nodes_may_crash_after_the_first_has_recorded_all_members(cluster):
     """Its record names the disks; with that, they may vote, though one of them never comes."""
     cluster.restart(*cluster.names)
 

@@ -9,7 +9,7 @@ from kvraft.problems import Code
 PEER = Hello(0, 0, "n2", 1, 2, 1, 1, 4, "n2:1")
 
 
-def test_what_is_agreed_on_counts_from_then_on():
+def test_an_agreed_name_is_adopted_and_saved_once():
     saved = []
     cluster = ClusterName("", saved.append)
     assert cluster.agree("") is None

@@ -22,7 +22,7 @@ def run_history(world, names):
     return world["A"].process.engine.status().term
 
 
-def test_histories_that_start_with_the_same_command_and_timestamp_are_told_apart(monkeypatch):
+def test_histories_that_start_with_the_same_command_and_timestamp_are_distinguished(monkeypatch):
     monkeypatch.setattr(ClusterClock, "advance", lambda *_: 0)
     with World(settings=Settings(replica=True)) as world:
         world.boot("A")

@@ -116,7 +116,7 @@ def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines
         assert (kv.get("k").value, status(kv).cluster_name) == (b"v", "shop")
 
 
-def test_a_node_whose_join_leads_to_another_empty_node_is_not_told_to_wait(machines):
+def test_a_join_through_another_empty_node_is_refused_instead_of_waiting(machines):
     n1, n2, n3 = machines
     n2.join(n1)
     n3.join(n2)
@@ -124,7 +124,7 @@ def test_a_node_whose_join_leads_to_another_empty_node_is_not_told_to_wait(machi
     assert "waits to be added" not in n3.log
 
 
-def test_a_node_that_was_added_at_a_wrong_address_is_told_where_to_look(machines):
+def test_a_node_that_was_added_at_a_wrong_address_logs_the_cause(machines):
     n1, n2, _ = machines
     begin_alone(n1)
     with n1.client() as kv:

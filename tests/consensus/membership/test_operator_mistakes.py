@@ -100,7 +100,7 @@ def test_two_missing_data_directories_are_not_replaced_by_empty_ones(machines):
 
 
 @pytest.mark.tier("release")
-def test_a_client_that_probes_a_new_node_is_told_to_bootstrap(machines):
+def test_the_error_of_a_client_that_probes_a_new_node_advises_a_bootstrap(machines):
     machines["n1"].start("--rejoin")
     machines["n1"].logged("serving clients")
     with machines["n1"].client(timeout=1) as kv:
@@ -471,7 +471,7 @@ def test_rejoin_can_stay_in_the_settings(machines):
     assert value(machines["n2"], "k") == b"x"
 
 
-def test_nodes_with_rejoin_begin_a_cluster_only_on_command(machines):
+def test_nodes_with_rejoin_bootstrap_a_cluster_only_on_command(machines):
     everyone = machines.nodes
     for machine in everyone:
         machine.start("--rejoin")

@@ -52,7 +52,7 @@ def test_a_replaced_leader_steps_down_without_an_error(world):
     assert status(world, "A").role is Role.REJOINING
 
 
-def test_a_rejoining_node_says_who_cannot_reach_it(world):
+def test_a_rejoining_node_names_the_members_that_cannot_reach_it(world):
     world.network.cut("A", "B")
     rejoin(world, "B")
     world.run(6.0)

@@ -93,7 +93,7 @@ def test_the_pause_counts_from_the_last_commit(world):
     assert [to for _, to, _ in notices(heard)] == ["B", "C"]
 
 
-def test_followers_without_appends_are_told_while_more_is_commit(world):
+def test_followers_without_appends_get_commit_notices_while_commits_continue(world):
     """The window of C is full, for its acks are lost; B goes on, a commit every three ms."""
     world.network.cut("C", "A", noticed=False)
 

@@ -9,7 +9,7 @@ from kvraft.consensus.messages import PreVoteAnswer, VoteRequest
 from tests.support.consensus.engines import engine_of, tell, write
 
 
-def test_who_votes_for_another_does_not_stand_itself(cluster):
+def test_a_node_that_has_granted_a_vote_does_not_campaign(cluster):
     """A late answer to its own question would depose the leader that it has just elected."""
     cluster.boot("A")
     write(cluster)

@@ -172,7 +172,7 @@ def listening_by_name(monkeypatch):
     return make("a", addresses), make("b", addresses), names
 
 
-async def test_a_node_listens_anew_where_its_name_leads(monkeypatch):
+async def test_a_node_rebinds_to_the_new_address_of_its_name(monkeypatch):
     a, b, names = listening_by_name(monkeypatch)
     async with running(b, a):
         await a.saw.until(lambda: a.saw.count("out up", "b"))

@@ -47,7 +47,7 @@ def writes_of(node, peer):
     return writes
 
 
-async def test_messages_of_one_turn_are_sent_in_one_write():
+async def test_messages_of_one_loop_iteration_are_sent_in_one_write():
     async with pair() as (a, b):
         writes = writes_of(a, "b")
         for _ in range(100):
@@ -58,7 +58,7 @@ async def test_messages_of_one_turn_are_sent_in_one_write():
         assert writes == [200 * 116]
 
 
-async def test_what_corked_work_sends_leaves_at_its_end_without_another_turn(monkeypatch):
+async def test_corked_messages_are_flushed_without_another_loop_iteration(monkeypatch):
     async with pair() as (a, b):
         writes, later = writes_of(a, "b"), Mock()
 
@@ -77,7 +77,7 @@ async def test_what_corked_work_sends_leaves_at_its_end_without_another_turn(mon
         await b.saw.until(lambda: len(b.saw.messages) == 4)
 
 
-async def test_an_answer_leaves_in_the_turn_that_read_the_message():
+async def test_an_answer_leaves_in_the_loop_iteration_that_read_the_message():
     async with pair() as (a, b):
         writes, in_next_turn = writes_of(b, "a"), []
 
@@ -92,7 +92,7 @@ async def test_an_answer_leaves_in_the_turn_that_read_the_message():
         assert in_next_turn == [116]
 
 
-async def test_what_was_queued_before_a_malformed_message_still_leaves():
+async def test_messages_queued_before_a_malformed_one_are_still_sent():
     async with pair() as (a, b):
 
         def work(_):

@@ -72,7 +72,7 @@ def test_the_message_names_the_first_steps_of_a_long_cycle(machine):
     assert refused.message.endswith("; 4 more, back to 'o19'")
 
 
-def test_a_blocking_place_is_visited_once(machine):
+def test_a_blocking_lock_request_is_visited_once(machine):
     apply(machine, acquire("1", "m", owner=b"a"))
     apply(machine, acquire("2", "x", "y", owner=b"b"), acquire("3", "z", owner=b"b"))
     assert (
@@ -115,7 +115,7 @@ def test_a_reader_does_not_wait_for_the_readers_ahead_of_it(machine):
     )
 
 
-def test_a_cycle_is_found_through_a_place_without_an_owner(machine):
+def test_a_cycle_is_found_through_a_lock_request_without_an_owner(machine):
     apply(machine, acquire("1", "x", owner=b"a"), acquire("2", "y", owner=b"b"))
     apply(machine, acquire("3", "x", "z"), acquire("4", "z", owner=b"b"))
     refused = apply(machine, acquire("5", "y", owner=b"a"))

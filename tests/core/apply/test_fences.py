@@ -79,7 +79,7 @@ def test_all_fences_must_hold_and_the_first_bad_one_is_named(machine):
     assert "of lock 'y'" in apply(machine, fenced(Put(b"k", b""), *both)).message
 
 
-def test_identity_comes_before_fences_and_fences_before_the_condition(machine):
+def test_the_request_id_is_checked_before_fences_and_fences_before_the_condition(machine):
     apply(machine, acquire("a", "x"))
     put = fenced(Put(b"k", b""), Fence(b"x", 1), identity=KeyRequestId(b"i"))
     done = apply(machine, put)

@@ -152,7 +152,7 @@ def lose_shared_keys(machine):
 @pytest.mark.parametrize(
     "command", [Put(b"b/1", b"", LEASE), Acquire(b"request", (b"b/lock",), lease_id=LEASE)]
 )
-def test_what_another_user_attaches_does_not_block_the_creator(shared, command):
+def test_another_users_attached_keys_do_not_block_the_creator(shared, command):
     by(shared, ALICE, Put(b"s/1", b"", LEASE))
     assert not isinstance(by(shared, BOB, command), Refused)
     assert renews(shared)

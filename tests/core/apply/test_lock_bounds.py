@@ -126,7 +126,7 @@ def test_a_lease_with_a_thousand_locks_ends_and_hands_over_each_once(touched):
     assert touched["put"] == touched["remove"] - 1 + LIMITS.locks_per_lease
 
 
-def test_leases_with_many_places_share_the_bound_of_an_entry():
+def test_leases_with_many_lock_requests_share_the_bound_of_an_entry():
     machine = bootstrapped()
     apply(machine, *(LeaseGrant(1_000) for _ in range(100)), at=0)
     for lease_id in range(1, 101):

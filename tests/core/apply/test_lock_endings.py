@@ -136,14 +136,14 @@ def test_an_expired_lease_hands_its_locks_over_in_the_same_revision(machine):
     assert [event.cause for event in last_entry(machine).changes[0].events] == [Cause.EXPIRED]
 
 
-def test_a_revoked_lease_ends_its_places(machine):
+def test_a_revoked_lease_ends_its_lock_requests(machine):
     apply(machine, LeaseGrant(1_000, lease_id=5))
     apply(machine, acquire("a", "x", lease_id=5), acquire("b", "x"))
     assert apply(machine, LeaseRevoke(5)) == RevokeResult(5, 0)
     assert (ending(machine, "a"), standings(machine, "b")) == (Ending.LEASE_REVOKED, "g")
 
 
-def test_a_place_that_ends_in_an_entry_gets_no_lock_in_it(machine):
+def test_a_lock_request_that_ends_in_an_entry_gets_no_lock_in_it(machine):
     apply(machine, *(LeaseGrant(1_000, lease_id=number) for number in (5, 6)), at=0)
     apply(machine, acquire("a", "x", lease_id=5), acquire("b", "x", lease_id=6))
     apply(machine, acquire("c", "x", wait_ms=1_000), acquire("d", "x"))
@@ -162,7 +162,7 @@ def test_a_place_that_ends_in_an_entry_gets_no_lock_in_it(machine):
     ]
 
 
-def test_places_end_by_deadline_then_id_and_the_rest_in_the_next_entry():
+def test_lock_requests_end_by_deadline_then_id_and_the_rest_in_the_next_entry():
     machine = with_long_lease(bootstrapped(expiries_per_entry=2))
     apply(machine, acquire("a", "x"), Confirm(b"a"), at=0)
     apply(
@@ -202,7 +202,7 @@ def test_leases_with_many_locks_share_the_bound_of_an_entry():
     assert [change[1] for change in changed(machine)] == ["b"]
 
 
-def test_a_place_with_many_keys_on_its_lease_waits_for_an_entry_of_its_own():
+def test_a_lock_request_with_many_keys_on_its_lease_waits_for_an_entry_of_its_own():
     machine = with_long_lease(bootstrapped(touched_entries=8))
     apply(machine, acquire("a", "x"), Confirm(b"a"), at=0)
     apply(machine, acquire("b", "x", wait_ms=8), acquire("c", "x", ttl_ms=9_000, wait_ms=9))
@@ -215,7 +215,7 @@ def test_a_place_with_many_keys_on_its_lease_waits_for_an_entry_of_its_own():
     assert machine.store.keys.entry(b"0") is None
 
 
-def test_a_place_that_expires_with_its_lease_ends_once():
+def test_a_lock_request_that_expires_with_its_lease_ends_once():
     machine = with_long_lease(bootstrapped())
     apply(machine, LeaseGrant(1_000, lease_id=5), acquire("a", "x"), Confirm(b"a"), at=0)
     apply(machine, acquire("b", "x", lease_id=5, wait_ms=1_000))
@@ -259,7 +259,7 @@ def test_its_own_lease_ends_when_the_grant_is_taken_back(machine):
     assert ending(machine, "b") is Ending.LEASE_EXPIRED
 
 
-def test_the_own_lease_of_a_released_place_stays_unless_requested(machine):
+def test_the_own_lease_of_a_released_lock_request_stays_unless_requested(machine):
     granted = apply(machine, acquire("a", "x", ttl_ms=50_000), acquire("b", "y", ttl_ms=50_000))
     apply(machine, Put(b"k", b"", lease_id=granted[1].lease_id))
     revision = machine.store.revision
@@ -279,7 +279,7 @@ def test_release_can_end_the_lease_with_all_that_hangs_on_it(machine):
     assert (machine.store.revision, standings(machine, "c")) == (revision + 1, "g")
 
 
-def test_renewing_its_own_lease_confirms_a_place(machine):
+def test_renewing_its_own_lease_confirms_a_lock_request(machine):
     apply(machine, acquire("a", "x"), Confirm(b"a"), at=0)
     queued = apply(machine, acquire("b", "x", ttl_ms=50_000))
     apply(machine, LeaseKeepAlive(queued.lease_id), at=9_000)
@@ -345,7 +345,7 @@ def test_postponed_grants_have_the_same_order_on_every_node():
         assert standings(node, "eqp") == "gqg", "by the first name of each place"
 
 
-def test_a_restored_cluster_has_no_places_and_higher_tokens():
+def test_a_restored_cluster_has_no_lock_requests_and_higher_tokens():
     machine = with_lease(at_first_version())
     apply(
         machine,

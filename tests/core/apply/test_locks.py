@@ -62,7 +62,7 @@ def test_waiters_are_served_first_in_first_out_in_the_revision_of_the_release(ma
     assert tokens(machine, "x") == (3,)
 
 
-def test_a_waiter_learns_its_position_and_who_is_in_its_way(machine):
+def test_a_waiter_learns_its_position_and_its_blocker(machine):
     apply(machine, acquire("a", "x"), acquire("b", "x"), acquire("y", "y"))
     assert apply(machine, acquire("c", "x", "y")) == AcquireResult(
         4, LockRequestState.QUEUED, LEASE, position=1, holders=(1, 2)
@@ -145,7 +145,7 @@ def test_a_lock_in_use_has_one_kind(machine, first, second):
     assert apply(machine, acquire("b", "x", **second)).standing is LockRequestState.GRANTED
 
 
-def test_several_locks_are_granted_together_once_their_place_heads_all_queues(machine):
+def test_several_locks_are_granted_together_once_their_lock_request_heads_all_queues(machine):
     apply(machine, acquire("a", "x"), acquire("b", "y"), acquire("all", "x", "y", "z"))
     apply(machine, acquire("c", "z"))
     assert standings(machine, "c") == "q", "a lock that somebody waits for first stays free"
@@ -159,7 +159,7 @@ def test_several_locks_are_granted_together_once_their_place_heads_all_queues(ma
     assert tokens(machine, "z") == (6,)
 
 
-def test_a_place_with_several_locks_does_not_overtake_on_any_of_them(machine):
+def test_a_lock_request_with_several_locks_does_not_overtake_on_any_of_them(machine):
     apply(
         machine,
         acquire("a", "x"),
@@ -184,7 +184,7 @@ def test_a_try_is_granted_or_ends_at_once(machine):
     assert apply(machine, acquire("b", "x", wait_ms=0, ttl_ms=5_000)) == tried
 
 
-def test_a_repeated_acquire_returns_the_current_state_of_its_place(machine):
+def test_a_repeated_acquire_returns_the_current_state_of_its_lock_request(machine):
     granted = apply(machine, acquire("a", "x"))
     queued = apply(machine, acquire("b", "x"))
     revision = machine.store.revision
@@ -259,7 +259,7 @@ def test_releasing_by_one_fence_ends_the_whole_acquisition(machine):
     assert machine.store.locks.describe(b"x", 9) is None
 
 
-def test_a_release_can_carry_an_identity_and_a_fence(machine):
+def test_a_release_can_carry_a_request_id_and_a_fence(machine):
     apply(machine, acquire("a", "x"))
     request = Request(free("a"), identity=KeyRequestId(b"i"), fences=(Fence(b"x", 1),))
     assert apply(machine, request) == ReleaseResult(True)
@@ -300,7 +300,7 @@ def test_an_owner_cannot_wait_for_itself(machine):
     assert machine.store.acquisition(b"d") is None
 
 
-def test_places_without_an_owner_belong_to_different_owners(machine):
+def test_lock_requests_without_an_owner_belong_to_different_owners(machine):
     apply(machine, acquire("a", "x"), acquire("b", "x"))
     assert standings(machine, "ab") == "gq"
 
@@ -314,7 +314,7 @@ def test_places_without_an_owner_belong_to_different_owners(machine):
     ],
     ids=repr,
 )
-def test_a_place_needs_a_lease_that_can_carry_it(machine, command, reason):
+def test_a_lock_request_needs_a_lease_that_can_carry_it(machine, command, reason):
     apply(machine, Put(b"k", b"", ttl_ms=5_000))
     assert apply(machine, command).reason is reason
     assert len(machine.store.locks) == 0
@@ -367,7 +367,7 @@ def test_grants_beyond_the_bound_of_an_entry_follow_in_the_next():
     assert machine.store.revision == revision
 
 
-def test_described_places_start_with_the_oldest():
+def test_described_lock_requests_start_with_the_oldest():
     machine = with_lease(bootstrapped())
     apply(machine, acquire("b", "x"), acquire("a", "x"))
     assert [(place.key, bool(place.tokens)) for _, place in machine.store.locks.items()] == [
@@ -401,7 +401,7 @@ def test_an_unused_lock_takes_no_memory(machine):
     assert len(machine.store.locks) == 0
 
 
-def test_confirming_an_unknown_place_says_so(machine):
+def test_confirming_an_unknown_lock_request_says_so(machine):
     assert apply(machine, Confirm(b"a")) == Refused(
         Reason.LOCK_NOT_FOUND, "no acquisition has the key 'a'"
     )

@@ -59,7 +59,7 @@ def test_the_digests_of_a_command_share_a_limit_that_leaves_room_for_writes():
     assert [each.unmet for each in results[1:]] == [None, Unmet(0, (0,), ())]
 
 
-def test_a_digest_needs_version_10_in_any_place():
+def test_a_digest_needs_version_10_in_any_position():
     places = (
         Request(WRITE, Not(LISTED)),
         Request(Txn(LISTED, ())),

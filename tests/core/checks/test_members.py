@@ -70,7 +70,7 @@ def test_a_single_voter_is_left_only_on_request():
         Configure(1, tuple(map(Peer, "abcdefghi"))),
     ],
 )
-def test_what_no_leader_may_propose(wrong):
+def test_an_invalid_configuration_fails_validation(wrong):
     assert validate(THREE, RequestLimits()) is None
     assert validate(wrong, RequestLimits()) is not None
 

@@ -87,7 +87,7 @@ def test_the_examples_of_rfc_6901(pointer, value):
 
 
 @pytest.mark.parametrize("pointer", MISSING_PLACES)
-def test_a_missing_place(pointer):
+def test_a_missing_path(pointer):
     assert find(DOCUMENT, pointer) is MISSING
 
 

@@ -253,7 +253,7 @@ def test_each_new_command_names_its_version():
     assert version_of(inner) == 4
 
 
-def test_a_new_operation_needs_the_newer_version_in_any_place(monkeypatch):
+def test_a_new_operation_needs_the_newer_version_in_any_position(monkeypatch):
     put = Put(b"k", b"v")
     monkeypatch.setitem(DECLARATIONS, Put, DECLARATIONS[Put]._replace(since=9))
     inner = Txn(None, (Get(b"k"),), (put,))

@@ -84,7 +84,7 @@ def test_a_repeated_request_in_a_session_has_one_effect():
     assert machine.store.keys.entry(b"n").value == b"2"
 
 
-def test_identities_are_checked_before_conditions():
+def test_request_ids_are_checked_before_conditions():
     machine = bootstrapped()
     apply(machine, Put(b"n", b"501"))
     request = Request(Update(b"n", (Action(ActionKind.ADD, -75),)), ABOVE, KeyRequestId(b"once"))
@@ -121,7 +121,7 @@ def test_a_refusal_is_recorded():
     ],
     ids=["mutation", "condition"],
 )
-def test_an_identity_used_for_another_request_is_refused(other):
+def test_a_request_id_used_for_another_request_is_refused(other):
     machine = bootstrapped()
     first = apply(machine, KEYED)
     refused = apply(machine, other)
@@ -140,7 +140,7 @@ def test_an_identity_used_for_another_request_is_refused(other):
     ],
     ids=lambda mutation: type(mutation).__name__,
 )
-def test_every_mutation_can_carry_an_identity(mutation):
+def test_every_mutation_can_carry_a_request_id(mutation):
     machine = bootstrapped()
     request = Request(mutation, None, KeyRequestId(b"once"))
     first, again = apply(machine, request, request)
@@ -148,7 +148,7 @@ def test_every_mutation_can_carry_an_identity(mutation):
     assert machine.store.revision == 2
 
 
-def test_a_resolved_identity_stays_resolved():
+def test_a_resolved_request_id_stays_resolved():
     machine = bootstrapped()
     identity = KEYED.identity
     burned, copy, asked = apply(machine, Resolve(identity), KEYED, Resolve(identity))
@@ -208,7 +208,7 @@ def valueless(entry):
     return entry._replace(value=b"", value_omitted=True)
 
 
-def test_expired_identities_are_dropped_before_the_first_command():
+def test_expired_request_ids_are_dropped_before_the_first_command():
     machine = bootstrapped(key_retention_ms=1_000, session_idle_ms=5_000)
     apply(machine, SessionOpen(), KEYED, at=0)
     assert isinstance(apply(machine, KEYED, at=999), Replayed)
@@ -248,7 +248,7 @@ def test_a_reloaded_state_keeps_all_outcomes():
     assert digest(again) == digest(machine)
 
 
-def test_a_request_without_an_identity_is_done_each_time():
+def test_a_request_without_a_request_id_is_done_each_time():
     machine = bootstrapped()
     apply(machine, Put(b"n", b"650"))
     request = Request(Update(b"n", (Action(ActionKind.ADD, -75),)), ABOVE)

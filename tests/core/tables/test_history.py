@@ -157,7 +157,7 @@ def beyond(kept, now_ms, limits):
     return (too_many and too_old) or sum(map(accounted, kept)) > limits.history_bytes
 
 
-def test_a_page_at_a_revision_holds_keys_that_are_gone_and_not_those_that_came():
+def test_a_page_at_a_revision_has_keys_deleted_since_but_none_created_since():
     store = Store()
     store.write({b"a": b"1", b"b": b"2", b"c": b"3"})
     at = store.revision

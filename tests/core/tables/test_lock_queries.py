@@ -13,7 +13,7 @@ def test_it_is_known_whether_an_acquisition_would_wait(machine):
     assert waiting == ["b", "new"]
 
 
-def test_it_is_known_whether_an_owner_has_any_place(machine):
+def test_it_is_known_whether_an_owner_has_any_lock_request(machine):
     apply(machine, acquire("a", "x", owner=b"o"), acquire("b", "x", owner=b"p"))
     assert [bool(machine.store.locks.of_owner(owner)) for owner in (b"o", b"p", b"q")] == [
         True,
@@ -30,7 +30,7 @@ def test_the_cost_of_ending_a_lease_with_its_locks_is_known(machine):
     assert [machine.store.lease_extent(revoke) for revoke in ends] == [4, 0]
 
 
-def test_keys_bytes_leases_and_places_are_counted(machine):
+def test_keys_bytes_leases_and_lock_requests_are_counted(machine):
     apply(machine, acquire("a", "x"), acquire("b", "x"), Put(b"k", b"value", lease_id=LEASE))
     amounts = machine.store.amounts()
     assert (amounts.keys, amounts.state_bytes, amounts.leases, amounts.lock_requests) == (

@@ -172,7 +172,7 @@ def test_damaged_outcomes_are_refused(packed):
         unpack_outcome(1, packed)
 
 
-def test_an_invalidated_identity_is_refused_as_such():
+def test_an_invalidated_request_id_is_refused_as_such():
     assert unpack_outcome(0, ABANDONED).abandoned
     assert not unpack_outcome(0, pack_outcome(HASH, DONE, 64)).abandoned
 

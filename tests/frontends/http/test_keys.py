@@ -442,7 +442,7 @@ async def test_a_long_poll_answers_at_the_change(http):
     assert (told.status, told.body, told.tag) == (200, b"2", '"4"')
 
 
-async def test_a_long_poll_misses_nothing_that_came_before_it(http):
+async def test_a_long_poll_misses_no_earlier_change(http):
     http.node.apply(Put(b"a", b"1"))
     http.node.apply(Put(b"a", b"2"))
     assert (await http.ask("GET", "/v1/kv/a?wait=20s", If_None_Match='"2"')).body == b"2"

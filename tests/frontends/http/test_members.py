@@ -65,7 +65,7 @@ async def test_a_learner_is_alive_and_not_ready(http, has_data):
     assert (await http.ask("GET", "/livez")).status == 200
 
 
-async def test_a_watch_of_health_hears_that_a_learner_became_a_voter(http):
+async def test_a_health_watch_reports_that_a_learner_became_a_voter(http):
     http.node.among("n2 n3", "n1")
     async with grpc.aio.insecure_channel(http.grpc.address) as channel:
         watch = health_pb2_grpc.HealthStub(channel).Watch(health_pb2.HealthCheckRequest())

@@ -108,7 +108,7 @@ async def test_a_watch_from_now_on_reports_its_first_revision(http):
     ("known", "reason", "more"),
     [("2", "COMPACTED", {"oldest_revision": 6}), ("500", "FUTURE", {}), ("x", "INVALID", {})],
 )
-async def test_a_page_that_cannot_go_on_is_told_why(http, known, reason, more):
+async def test_an_event_source_that_cannot_resume_gets_the_reason(http, known, reason, more):
     """At any status but 200 an `EventSource` gives up, and tells its page only `error`."""
     for number in range(5):
         http.node.apply(Put(b"a", b"%d" % number))

@@ -52,7 +52,7 @@ def test_the_limit_of_the_state_is_what_most_members_say(make_rig, own, others, 
     assert rig.replica.status().state_limit_bytes == limit * MIB
 
 
-def test_a_leader_that_has_heard_nobody_yet_refuses_nothing_for_its_own_setting(make_rig):
+def test_a_leader_without_reports_does_not_enforce_its_own_state_limit(make_rig):
     rig = make_rig(state_mib=1)
     know(rig, "n2", "n3")
     rig.replica.send_report(0)
@@ -93,7 +93,7 @@ def test_a_limit_of_memory_that_changes_counts_at_once(rig):
     assert rig.replica.problems() == ()
 
 
-def test_what_a_peer_said_has_an_age(rig):
+def test_a_peers_report_has_an_age(rig):
     said = Report(problems=(DISK_LOW,))
     rig.replica.on_peer_message("n2", encode(said))
     rig.runtime.time += 2.5
@@ -117,7 +117,7 @@ def test_a_report_stays_small():
     assert shortened(long).problems == long.problems[::2]
 
 
-def test_a_warning_that_names_a_file_in_another_encoding_is_told(rig):
+def test_a_warning_that_names_a_file_in_another_encoding_is_reported(rig):
     know(rig, "n2")
     rig.host_problems = [Code.DATA_SET_ASIDE.of(path="caf\udce9")]
     rig.consensus.sent.clear()

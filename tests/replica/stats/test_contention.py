@@ -167,7 +167,7 @@ def test_a_loaded_state_has_its_holders_and_waiters(seen: Seen) -> None:
     assert (seen.contention._queued, seen.contention._holds) == ({}, {})
 
 
-def test_nothing_is_left_of_places_that_are_gone(seen: Seen) -> None:
+def test_nothing_is_left_of_lock_requests_that_are_gone(seen: Seen) -> None:
     for number in range(20):
         seen.do(acquire(b"%d" % number, mode=LockMode.SHARED, max_hold_ms=50))
         seen.do(acquire(b"x%d" % number, wait_ms=10))

@@ -63,7 +63,7 @@ def test_only_the_newest_state_is_kept_until_it_is_taken(held: LockHubHarness) -
     assert stream.take() is None
 
 
-def test_the_stream_reports_how_the_place_ended(held: LockHubHarness) -> None:
+def test_the_stream_reports_how_the_lock_request_ended(held: LockHubHarness) -> None:
     short = held.begin(acquire(b"short", wait_ms=1_000))
     with_lease = held.begin(acquire(b"revoked"))
     queued = with_lease.take()
@@ -99,7 +99,7 @@ def test_a_denial_ends_the_stream_without_a_release(harness, denied) -> None:
     assert (harness.submitted(), harness.hub.is_busy) == ([], False)
 
 
-def test_a_denial_in_the_same_turn(harness: LockHubHarness) -> None:
+def test_a_denial_in_the_same_loop_iteration(harness: LockHubHarness) -> None:
     harness.hub._submit = lambda command, deadline, done: done(REFUSED)
     stream = harness.open(acquire(b"a"))
     assert stream.ended is REFUSED
@@ -141,7 +141,7 @@ def test_with_many_streams_positions_are_reported_less_often() -> None:
     assert shown(streams[3].take()) == ("queued", 2)
 
 
-def test_streams_are_woken_over_several_turns(held: LockHubHarness) -> None:
+def test_streams_are_woken_over_several_loop_iterations(held: LockHubHarness) -> None:
     for number in range(5):
         held.begin(acquire(b"%d" % number, b"l%d" % number, b"l"))
     held.tick()
@@ -198,7 +198,7 @@ def test_states_before_the_streams_own_request_are_not_reported(harness: LockHub
 # -- signs of life
 
 
-def test_one_attach_keeps_all_waiting_places_alive(held: LockHubHarness) -> None:
+def test_one_attach_keeps_all_waiting_lock_requests_alive(held: LockHubHarness) -> None:
     waiting = [held.begin(acquire(b"%d" % number)) for number in range(3)]
     held.begin(acquire(b"free", b"other"))
     places = tuple(sorted(stream.acquisition.place for stream in waiting if stream.acquisition))
@@ -213,7 +213,7 @@ def test_one_attach_keeps_all_waiting_places_alive(held: LockHubHarness) -> None
     assert held.submitted() == [Attach(places)]
 
 
-def test_a_place_waits_for_as_long_as_its_stream_is_open(held: LockHubHarness) -> None:
+def test_a_lock_request_waits_for_as_long_as_its_stream_is_open(held: LockHubHarness) -> None:
     stream = held.begin(acquire(b"a"))
     stream.take()
     for _ in range(200):
@@ -226,7 +226,7 @@ def test_a_place_waits_for_as_long_as_its_stream_is_open(held: LockHubHarness) -
 
 
 @pytest.mark.parametrize("waiters", [10, 1_000])
-def test_places_whose_leases_are_renewed_need_no_attach(waiters: int) -> None:
+def test_lock_requests_whose_leases_are_renewed_need_no_attach(waiters: int) -> None:
     """Each renewal is a sign of life, so the node adds none."""
     harness = LockHubHarness(ReplicaLimits())
     harness.apply(acquire(b"holder"), Confirm(b"holder"))
@@ -239,7 +239,7 @@ def test_places_whose_leases_are_renewed_need_no_attach(waiters: int) -> None:
     assert all(stream.is_queued for stream in waiting)
 
 
-def test_without_renewals_a_place_ends_with_its_lease(held: LockHubHarness) -> None:
+def test_without_renewals_a_lock_request_ends_with_its_lease(held: LockHubHarness) -> None:
     """Control of the test above: without renewals the place has ended by then."""
     stream = held.begin(acquire(b"a", ttl_ms=10_000))
     held.tick(9.9)
@@ -251,7 +251,7 @@ def test_without_renewals_a_place_ends_with_its_lease(held: LockHubHarness) -> N
     assert shown(stream.take()) == ("ended", Ending.LEASE_EXPIRED)
 
 
-def test_without_a_stream_a_place_ends(held: LockHubHarness) -> None:
+def test_without_a_stream_a_lock_request_ends(held: LockHubHarness) -> None:
     """Control of the test above."""
     held.apply(acquire(b"a"))
     held.time += 10.1
@@ -283,7 +283,7 @@ def test_an_attach_is_no_larger_than_allowed(held: LockHubHarness, monkeypatch) 
 # -- a node that cannot go on
 
 
-def test_without_a_leader_streams_end_and_their_places_stay(held: LockHubHarness) -> None:
+def test_without_a_leader_streams_end_and_their_lock_requests_stay(held: LockHubHarness) -> None:
     stream = held.begin(acquire(b"a"))
     held.tick()
     held.tick(2.9, is_led=False)

@@ -13,7 +13,7 @@ def due(harness: LockHubHarness, count: int) -> list:
     return opened
 
 
-def test_they_take_no_turn_of_those_that_wait(held):
+def test_closed_streams_do_not_delay_the_open_ones(held):
     first = due(held, 4)
     late = held.begin(acquire(b"late"))
     held.log(Release(key=b"late"))

@@ -60,7 +60,7 @@ def test_a_refusal_ends_the_stream(world):
 
 @pytest.mark.tier("slow")
 @pytest.mark.parametrize("hangs_up", [True, False])
-def test_the_place_of_a_disconnected_client_is_released(world, hangs_up):
+def test_the_lock_request_of_a_disconnected_client_is_released(world, hangs_up):
     told(world, "B", acquiring(SECOND))
     if hangs_up:
         assert told(world, "B", hanging_up(SECOND)) is None

@@ -11,7 +11,7 @@ RELEASE = Release(key=b"a", end_lease=True, unless_confirmed=True)
 GRANTED = ("granted", [(b"l", 1)])
 
 
-def test_the_place_of_a_closed_stream_is_released(held: LockHubHarness) -> None:
+def test_the_lock_request_of_a_closed_stream_is_released(held: LockHubHarness) -> None:
     stream = held.begin(acquire(b"a"))
     stream.take()
     stream.close()
@@ -86,7 +86,7 @@ def test_a_second_stream_of_a_holder_releases_nothing(held: LockHubHarness) -> N
     assert (held.submitted(), held.hub.is_busy) == ([], False)
 
 
-def test_a_client_that_returns_to_this_node_keeps_its_place(held: LockHubHarness) -> None:
+def test_a_client_that_returns_to_this_node_keeps_its_lock_request(held: LockHubHarness) -> None:
     held.begin(acquire(b"a")).close()
     held.work(0.5)
     again = held.begin(acquire(b"a"))
@@ -96,7 +96,7 @@ def test_a_client_that_returns_to_this_node_keeps_its_place(held: LockHubHarness
     assert shown(again.take()) == ("granted", [(b"l", 2)])
 
 
-def test_a_client_that_goes_to_another_node_keeps_its_place(held: LockHubHarness) -> None:
+def test_a_client_that_goes_to_another_node_keeps_its_lock_request(held: LockHubHarness) -> None:
     held.begin(acquire(b"a")).close()
     held.work(0.5)
     held.apply(acquire(b"a"))
@@ -106,7 +106,7 @@ def test_a_client_that_goes_to_another_node_keeps_its_place(held: LockHubHarness
 
 @pytest.mark.parametrize("stall_s", [0.3, 1, 3])
 @pytest.mark.parametrize("stall_from_s", [0, 0.1, 0.3, 0.6, 0.8, 0.99])
-def test_a_retry_that_waits_for_a_stalled_leader_keeps_its_place(
+def test_a_retry_that_waits_for_a_stalled_leader_keeps_its_lock_request(
     held: LockHubHarness, stall_from_s: float, stall_s: float
 ) -> None:
     held.begin(acquire(b"a")).close()
@@ -148,7 +148,7 @@ def test_an_old_stream_that_breaks_late_releases_nothing(held: LockHubHarness) -
     assert held.submitted() == []
 
 
-def test_a_place_is_released_after_the_last_of_its_streams(held: LockHubHarness) -> None:
+def test_a_lock_request_is_released_after_the_last_of_its_streams(held: LockHubHarness) -> None:
     first = held.begin(acquire(b"a"))
     last = held.begin(acquire(b"a"))
     first.close()
@@ -173,7 +173,7 @@ def test_a_release_is_proposed_until_it_is_applied(held: LockHubHarness) -> None
     assert (held.submitted(), held.hub.is_busy) == ([], False)
 
 
-def test_a_release_is_given_up_once_the_place_must_have_ended(held: LockHubHarness) -> None:
+def test_a_release_is_given_up_once_the_lock_request_must_have_ended(held: LockHubHarness) -> None:
     held.begin(acquire(b"a")).close()
     for _ in range(100):
         held.work(0.12)
@@ -189,7 +189,7 @@ def test_a_release_is_given_up_if_the_cluster_stays_stalled(held: LockHubHarness
     assert (held.submitted(), held.hub.is_busy) == ([], False)
 
 
-def test_a_place_that_has_ended_needs_no_release(held: LockHubHarness) -> None:
+def test_a_lock_request_that_has_ended_needs_no_release(held: LockHubHarness) -> None:
     held.begin(acquire(b"a", wait_ms=500)).close()
     held.time += 0.6
     held.apply()
@@ -264,7 +264,7 @@ def test_a_stream_closed_whose_entry_comes_with_a_snapshot(harness: LockHubHarne
     assert not harness.hub.is_busy
 
 
-def test_a_lagging_node_does_not_release_a_place_before_it_has_caught_up(
+def test_a_lagging_node_does_not_release_a_lock_request_before_it_has_caught_up(
     harness: LockHubHarness,
 ) -> None:
     harness.lag()

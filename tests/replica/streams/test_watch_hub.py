@@ -287,7 +287,7 @@ def test_progress_is_marked_when_idle_and_led_only(harness: WatchHubHarness) -> 
     assert drain(watcher) == [Message([], 2, True)]
 
 
-def test_an_event_puts_the_next_mark_off(harness: WatchHubHarness) -> None:
+def test_an_event_postpones_the_next_progress_notification(harness: WatchHubHarness) -> None:
     watcher = harness.open(progress_ms=1_000)
     drain(watcher)
     harness.write(put(b"a"))

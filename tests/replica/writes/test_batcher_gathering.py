@@ -83,7 +83,7 @@ def test_an_urgent_command_is_not_delayed_by_a_later_acquire(held):
     assert proposed(held) == [[Put, Acquire]]
 
 
-def test_gathering_begins_anew_after_each_entry(held):
+def test_gathering_restarts_after_each_entry(held):
     held.submit(acquire(b"a"))
     held.submit(Put(b"k", b"v"))
     held.tick()
@@ -252,7 +252,7 @@ def leader(rig):
 
 
 @pytest.mark.parametrize(("key", "count"), [(b"holder", 1), (b"left", 1), (b"waits", 0)])
-def test_a_repeated_acquire_gathers_only_while_its_place_is_queued(leader, key, count):
+def test_a_repeated_acquire_gathers_only_while_its_lock_request_is_queued(leader, key, count):
     leader.submit(acquire(key))
     leader.tick()
     assert proposed(leader) == [[Acquire]] * count

@@ -316,7 +316,7 @@ def test_a_follower_has_spare_room_for_renewals(make_rig):
     assert rig.submit(LeaseKeepAlive(1))[0].reason is Reason.OVERLOAD
 
 
-def test_the_replica_is_crowded_until_there_is_room(load):
+def test_the_replica_is_overloaded_until_there_is_room(load):
     replica = load.rig.replica
     load.rig.tick()
     assert replica.overload("flood") is None

@@ -48,7 +48,7 @@ def test_the_commands_of_an_iteration_share_a_message_and_each_gets_its_response
     assert follower.replica.idle
 
 
-def test_batches_are_bounded_and_a_large_command_keeps_its_place(follower):
+def test_batches_are_bounded_and_a_large_command_keeps_its_position(follower):
     half, large = Put(b"half", bytes(BATCH_BYTES // 2)), Put(b"large", bytes(BATCH_BYTES))
     for command in (PUTS[0], large, PUTS[1], half, half, PUTS[2]):
         follower.submit(command)

@@ -271,7 +271,7 @@ def test_an_idle_node_closes_its_session_and_frees_the_stored_results(warm):
 
 
 @pytest.mark.parametrize("reason", [Reason.OVERLOAD, Reason.SHUTTING_DOWN, Reason.NOT_LEADER])
-def test_a_write_waits_out_a_rejection_by_the_leader_and_keeps_its_turn(warm_follower, reason):
+def test_a_write_waits_out_a_rejection_by_the_leader_and_keeps_its_position(warm_follower, reason):
     follower, outcomes = warm_follower
     reply(
         follower, forwarded(follower), RequestFailure(reason, Outcome.NOT_APPLIED, "", None, 1_000)
@@ -475,7 +475,7 @@ def test_a_write_of_another_connection_is_neither_rejected_nor_waits_for_a_flood
     assert sent == [PUT, COUNT]
 
 
-def test_under_a_steady_flood_each_connection_keeps_its_turn_and_its_order(overloaded):
+def test_under_a_steady_flood_each_connection_keeps_its_share_and_its_order(overloaded):
     """The flood adds a write for each that completes, and a calm connection always has one."""
     follower, in_flight, _ = overloaded
     follower.tick(0.2)

@@ -241,7 +241,7 @@ def test_a_stream_that_never_responds_moves_although_only_one_node_is_known(
     assert task.exception() is None
 
 
-def test_a_client_asks_later_while_another_client_of_its_process_hears_the_node():
+def test_a_client_probes_later_while_another_client_of_its_process_gets_responses():
     clock = [0.0]
     now, beat = partial(clock.__getitem__, 0), {"node": "A", "interval_ms": 900}
     own, other, foreign = (Origin(Pulses(it, now), now) for it in ("a:1", "a:1", "b:1"))

@@ -44,7 +44,7 @@ def test_it_would_if_it_did_not_wait_for_its_disk():
         assert lost_by_a_single_node(0)
 
 
-def test_a_single_node_that_may_rejoin_begins_only_when_it_is_told_to():
+def test_a_single_node_with_rejoin_bootstraps_only_on_command():
     with World(1) as world:
         world["A"].rejoin = True
         world.restart("A")

@@ -180,7 +180,7 @@ def test_a_crash_in_a_write_lets_part_of_it_through(disk):
     assert disk.read("d/f") == b"he"
 
 
-def test_a_failed_fsync_loses_the_pages_for_good(disk):
+def test_a_failed_fsync_loses_the_pages_permanently(disk):
     file = written(disk, "d/f", b"hello")
     disk.sync_dir("d")
 

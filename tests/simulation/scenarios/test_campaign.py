@@ -78,7 +78,7 @@ def test_random_seeds_detect_an_upgrade_that_leaves_a_node_behind():
     "mutant",
     ["normalise_appends", "hold_acks_for_disk", "leader_counts_own_disk"],
 )
-def test_random_seeds_detect_a_missing_guard(mutant):
+def test_random_seeds_detect_a_missing_safety_check(mutant):
     _, run = first_failing(SEEDS_TO_DETECT, mutant=mutant)
     assert run is not None
 

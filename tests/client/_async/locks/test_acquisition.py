@@ -253,7 +253,7 @@ def test_a_lock_is_used_once(store):
 
 
 @pytest.mark.usefixtures("patient")
-def test_a_node_that_dies_costs_no_place(start):
+def test_a_lock_request_survives_the_death_of_its_node(start):
     first, second = start(2)
     first.releases_abandoned = False  # it dies
     had = []
@@ -284,7 +284,7 @@ def test_a_node_that_dies_costs_no_place(start):
     assert second.named("Acquire") == []
 
 
-def test_a_withdrawn_place_is_requested_anew_at_the_end_of_the_queue(start):
+def test_a_withdrawn_lock_request_is_repeated_at_the_end_of_the_queue(start):
     node = start()
     had = []
     with Client(node.endpoint) as kv, kv.lock("jobs/1", ttl=60) as held:
@@ -337,7 +337,7 @@ def test_a_late_grant_is_confirmed_before_the_body_runs(start):
     assert seen == [Phase.CONFIRMED]
 
 
-def test_a_late_grant_that_was_taken_back_is_requested_anew(start):
+def test_a_late_grant_that_was_taken_back_is_requested_again(start):
     node, clock = start(), Clock()
     kv, holder = Client(node.endpoint, clock=clock), Client(node.endpoint)
     with kv, holder, kv.lease(ttl=600.0) as lease, holder.lock("jobs/1") as held:

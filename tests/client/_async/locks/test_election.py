@@ -212,7 +212,7 @@ def test_a_job_whose_process_died_runs_again_only_on_request(start):
     assert node.named("Put")[-1].ttl_ms == 60_000
 
 
-def test_a_crashed_job_is_told_from_one_that_runs_or_is_done(start, caplog):
+def test_a_crashed_job_is_distinguished_from_a_running_or_finished_one(start, caplog):
     node = start()
 
     def asked(kv, **options):
@@ -245,7 +245,7 @@ def test_a_crashed_job_is_told_from_one_that_runs_or_is_done(start, caplog):
         assert asked(kv) == (False, "done")
 
 
-def test_a_job_that_ends_while_another_worker_looks_has_not_crashed(start, caplog):
+def test_a_job_that_ends_while_another_worker_polls_has_not_crashed(start, caplog):
     node = start()
     with Client(node.endpoint) as kv:
         kv.put("kvraft/once/report/monday", '{"state": "running", "token": 3}')

@@ -61,7 +61,7 @@ def test_a_cancellation_by_others_during_a_loss_is_passed_on(start):
     assert node.store.lock_requests == []
 
 
-def test_a_place_under_another_lease_than_the_one_it_keeps_is_not_used(start):
+def test_a_lock_request_under_a_lease_that_the_client_does_not_renew_is_not_used(start):
     """A restored store may know the lease but not the place."""
     node = start(follows=False)
 
@@ -190,7 +190,7 @@ def test_ctrl_c_right_after_the_grant_releases_the_lock(start, monkeypatch):
         until(lambda: node.store.lock_requests == [])
 
 
-def test_ctrl_c_during_the_release_leaves_no_place(start, monkeypatch):
+def test_ctrl_c_during_the_release_leaves_no_lock_request(start, monkeypatch):
     node = start()
 
     def interrupted(_lease):

@@ -233,7 +233,7 @@ async def test_an_unread_response_is_evicted_with_a_reset():
         await client.round_trip()
 
 
-async def test_an_evicted_response_is_freed_before_its_connection_has_its_turn():
+async def test_an_evicted_response_is_freed_before_its_connection_is_served():
     async with serving() as served:
         served.put(b"k")
         (await served.connect(h2.opening(0))).send(h2.call(1, "KVService/Get", GET))
