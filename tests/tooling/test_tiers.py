@@ -12,6 +12,8 @@ import pytest
 
 from benchmarks.catalog import TESTS as BENCHMARK_TESTS
 from scripts import release, soak
+from scripts.parts import collect as collect_tier
+from scripts.parts import files_of
 from tests.harness.commands import captured, run_python
 from tests.harness.paths import ROOT
 from tests.harness.tiers import TIERS
@@ -213,8 +215,9 @@ def selector(arguments):
 
 @pytest.mark.tier("release")
 def test_each_test_of_the_project_runs_in_exactly_one_tier():
-    parts = [*release.parts_of("0.0.0").values()]
-    parts += map(soak.parts_of(files := soak.long_test_files(), seed=1).get, files)
+    parts = [*release.current_parts().values()]
+    files = files_of(collect_tier("soak", "tests", "chaos"))
+    parts += map(soak.parts_of(files, seed=1).get, files)
     calls = [part.command[3:] for part in parts if "pytest" in part.command]
     selectors = [*map(selector, (*pytest_calls_of("test"), *pytest_calls_of("slow"), *calls))]
 
