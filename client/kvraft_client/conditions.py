@@ -9,7 +9,6 @@ value of another type, raises `WrongType` or `TooLarge` if it decides the condit
 """
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
 
@@ -19,6 +18,7 @@ from kvraft_client._arguments.conversions import (
     plain_number,
     shown,
 )
+from kvraft_client._frozen import Frozen
 from kvraft_client._operands.checks import as_pointer, is_above
 from kvraft_client._operands.json_numbers import json_number
 from kvraft_client._prefixes import without_wildcard
@@ -88,8 +88,7 @@ class Condition:
         )
 
 
-@dataclass(frozen=True, slots=True)
-class Clause(Condition):
+class Clause(Condition, Frozen):
     """One comparison, evaluated by the store.
 
     Attributes:
@@ -107,8 +106,7 @@ class Clause(Condition):
     pointer: str = ""
 
 
-@dataclass(frozen=True, slots=True)
-class All(Condition):
+class All(Condition, Frozen):
     """A condition that is true if all of its parts are true. Created by `&`.
 
     Attributes:
@@ -118,8 +116,7 @@ class All(Condition):
     parts: tuple[Condition, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class AnyOf(Condition):
+class AnyOf(Condition, Frozen):
     """A condition that is true if at least one of its parts is true. Created by `|`.
 
     Attributes:
@@ -129,8 +126,7 @@ class AnyOf(Condition):
     parts: tuple[Condition, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Not(Condition):
+class Not(Condition, Frozen):
     """A condition that is true if its part is false. Created by `~`.
 
     Attributes:

@@ -6,8 +6,8 @@ member lists and unreachable addresses never delay a call.
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 
+from kvraft_client._frozen import Frozen
 from kvraft_client._policy.failures import Failure, Trait
 
 REFRESH_S = 3.0
@@ -22,8 +22,7 @@ Names = Mapping[str, str | None]
 """The name of the node that responded at each address, or None if no node has responded."""
 
 
-@dataclass(frozen=True, slots=True)
-class MemberReport:
+class MemberReport(Frozen):
     """The result of asking the nodes for the member list."""
 
     confirmed: Mapping[str, str] | None = None

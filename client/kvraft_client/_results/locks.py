@@ -1,8 +1,8 @@
 """Immutable results that describe locks, prefixes guarded by locks, elections and contention."""
 
-from dataclasses import dataclass
 from typing import Literal
 
+from kvraft_client._frozen import Frozen
 from kvraft_client._results.base import set_public_paths
 
 Mode = Literal["exclusive", "shared", "counted", "turn"]
@@ -12,8 +12,7 @@ lock, usually because the process died.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class LockPlace:
+class LockPlace(Frozen):
     """A lock request: one holder of a lock, or one waiter.
 
     Attributes:
@@ -34,8 +33,7 @@ class LockPlace:
     age_s: float
 
 
-@dataclass(frozen=True, slots=True)
-class LockDescription:
+class LockDescription(Frozen):
     """The holders and waiters of a lock.
 
     Attributes:
@@ -55,8 +53,7 @@ class LockDescription:
     waiter_count: int
 
 
-@dataclass(frozen=True, slots=True)
-class Guard:
+class Guard(Frozen):
     """A guarded prefix, whose keys can be written only with a lock's fencing token.
 
     Attributes:
@@ -74,8 +71,7 @@ class Guard:
         return self.lock is None
 
 
-@dataclass(frozen=True, slots=True)
-class Histogram:
+class Histogram(Frozen):
     """A histogram of durations.
 
     Attributes:
@@ -112,8 +108,7 @@ class Histogram:
         return None
 
 
-@dataclass(frozen=True, slots=True)
-class KeyContention:
+class KeyContention(Frozen):
     """Contention statistics for one key.
 
     Attributes:
@@ -130,8 +125,7 @@ class KeyContention:
     error: int
 
 
-@dataclass(frozen=True, slots=True)
-class LockContention:
+class LockContention(Frozen):
     """Contention statistics for one lock.
 
     Attributes:
@@ -162,8 +156,7 @@ class LockContention:
     error: int
 
 
-@dataclass(frozen=True, slots=True)
-class Contention:
+class Contention(Frozen):
     """The most contended keys and locks, as counted by one node since its start.
 
     Attributes:
@@ -178,8 +171,7 @@ class Contention:
     locks: tuple[LockContention, ...]
 
 
-@dataclass(frozen=True, slots=True)
-class Leader:
+class Leader(Frozen):
     """The leader of an election.
 
     Attributes:

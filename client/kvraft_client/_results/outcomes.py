@@ -1,7 +1,6 @@
 """The results of `kv.outcome`, which looks up a mutation by its request ID."""
 
-from dataclasses import dataclass
-
+from kvraft_client._frozen import Frozen
 from kvraft_client._results.base import set_public_paths
 from kvraft_client._results.keys import Entry
 from kvraft_client._results.leases import LeaseGrant
@@ -13,8 +12,7 @@ number of deleted keys, and other mutations return a result object.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class Applied:
+class Applied(Frozen):
     """A result of `outcome`: the mutation was applied exactly once. Always truthy.
 
     Attributes:
@@ -29,8 +27,7 @@ class Applied:
     reply_omitted: bool = False
 
 
-@dataclass(frozen=True, slots=True)
-class Refused:
+class Refused(Frozen):
     """A result of `outcome`: the store rejected the mutation, or its condition was false and no
     operation ran, as in a commit that had a conflict. Nothing changed. Always falsy.
 
@@ -50,8 +47,7 @@ class Refused:
         return False
 
 
-@dataclass(frozen=True, slots=True)
-class NeverApplied:
+class NeverApplied(Frozen):
     """A result of `outcome`: the mutation was not applied, and the store will reject any delayed
     copy of the request. Always falsy.
     """

@@ -1,14 +1,13 @@
 """The result of `kv.undo`."""
 
-from dataclasses import dataclass
 from typing import Literal
 
+from kvraft_client._frozen import Frozen
 from kvraft_client._results.base import set_public_paths
 from kvraft_client._results.events import Event
 
 
-@dataclass(frozen=True, slots=True)
-class KeptKey:
+class KeptKey(Frozen):
     """A key with a selected change that `kv.undo` does not reverse.
 
     Attributes:
@@ -24,8 +23,7 @@ class KeptKey:
     message: str
 
 
-@dataclass(frozen=True, slots=True)
-class UndoResult:
+class UndoResult(Frozen):
     """What `kv.undo` has done, or with `dry_run` would do. Keys are sorted.
 
     Attributes:

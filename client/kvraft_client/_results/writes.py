@@ -3,13 +3,13 @@
 from dataclasses import dataclass, field
 
 from kvraft_client._arguments.conversions import encoded
+from kvraft_client._frozen import Frozen
 from kvraft_client._results.base import Replayable, keep_state, set_public_paths
 from kvraft_client._results.keys import Entry, revision_of
 from kvraft_client._results.omitted import OMITTED
 
 
-@dataclass(frozen=True, slots=True)
-class Unmet(Replayable):
+class Unmet(Replayable, Frozen):
     """The reason why a condition was false.
 
     Attributes:
@@ -63,8 +63,7 @@ class CasResult(Replayable):
         return self.swapped
 
 
-@dataclass(frozen=True, slots=True)
-class UpdateResult(Replayable):
+class UpdateResult(Replayable, Frozen):
     """The result of `update`. Truthy if `applied` is true.
 
     Attributes:
@@ -110,8 +109,7 @@ class PutResult:
     previous: Entry | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class DeleteResult:
+class DeleteResult(Frozen):
     """The result of a delete in a transaction. Truthy if a key was deleted.
 
     Attributes:
@@ -126,8 +124,7 @@ class DeleteResult:
         return self.deleted > 0
 
 
-@dataclass(frozen=True, slots=True)
-class ListResult:
+class ListResult(Frozen):
     """The result of a list in a transaction. Truthy if it has an entry.
 
     Attributes:
@@ -142,8 +139,7 @@ class ListResult:
         return bool(self.entries)
 
 
-@dataclass(frozen=True, slots=True)
-class TxnResult(Replayable):
+class TxnResult(Replayable, Frozen):
     """The result of a transaction. Truthy if the condition was true.
 
     Attributes:
@@ -175,8 +171,7 @@ OperationResult = Entry | None | ListResult | PutResult | DeleteResult | UpdateR
 """The result of one operation inside a transaction."""
 
 
-@dataclass(frozen=True, slots=True)
-class DeadLetter:
+class DeadLetter(Frozen):
     """A work queue item that has failed the maximum number of attempts.
 
     Attributes:
@@ -194,8 +189,7 @@ class DeadLetter:
     error: str
 
 
-@dataclass(frozen=True, slots=True)
-class ModifyResult(Replayable):
+class ModifyResult(Replayable, Frozen):
     """The result of `modify`. Truthy if `applied` is true.
 
     Attributes:
