@@ -15,9 +15,12 @@ HELPER = re.compile(r"(tests/support/\w+)/.+|(tests/(?!harness/|support/|data/)\
 """A file that only the users of its package need. The group that matches is the package."""
 PROGRAM = re.compile(r"tests/(?!support/)\w+/.+/(?!conftest\.|test_)\w+\.py")
 """A helper in a suite's subfolder. The harness starts such programs without naming their paths."""
+TOOL = re.compile(r"(?:benchmarks|scripts)/.+\.py")
+"""A module that tests can import, and that can use helpers and pages itself."""
 BESIDE_SIMULATOR = ("benchmarks/", "deploy/", "docker/", "docs/", "monitoring/", "tests/")
 LISTS_TESTS = re.compile(r"ROOT\.r?glob\((?!'(?!tests|chaos|\*))|--collect-only")
-LISTS_PAGES = re.compile(r"\*\.md|'docs/?'|^from scripts\b", re.MULTILINE)
+LISTS_PAGES = re.compile(rf"\*\.md|'docs/?'|{LISTS_TESTS.pattern}")
+"""Many tests read their pages when pytest collects them."""
 
 
 def is_page(file: str) -> bool:
@@ -46,6 +49,7 @@ def of_tests(root: Path, files: Collection[str], starts: Collection[str]) -> set
     common = set(files) - optional - pages
     harness = {file for file in common if file.startswith("tests/") or file.endswith("conftest.py")}
     common |= set(filter(PROGRAM.fullmatch, optional))
+    tools = frozenset(filter(TOOL.fullmatch, common))
     texts: dict[str, str] = {}
     reached, unread = set(), {*starts, *harness}
     while unread:
@@ -53,7 +57,8 @@ def of_tests(root: Path, files: Collection[str], starts: Collection[str]) -> set
         reached.add(file)
         if file.endswith((".py", ".sh")):
             texts[file] = _code_of(file, (root / file).read_text("utf-8"))
-            unread |= _used_by(file, texts[file], optional, is_harness=file in harness) - reached
+            used = _used_by(file, texts[file], optional, is_harness=file in harness)
+            unread |= (used | _tools_in(texts[file], tools)) - reached
     if any(map(LISTS_TESTS.search, texts.values())):
         reached |= optional
     readers = (text for file, text in texts.items() if file not in harness or ".md" in text)
@@ -98,6 +103,16 @@ def _used_by(file: str, text: str, optional: frozenset[str], *, is_harness: bool
         or other.rpartition("/")[2] in names
         or _package_of(other) in packages
     }
+
+
+@cache
+def _tools_in(text: str, tools: frozenset[str]) -> set[str]:
+    """Return the modules of the benchmarks and the scripts that a file imports or names."""
+    uses = re.findall(r"\b(?:benchmarks|scripts)\b[\w./]*(?: import .*)?", text)
+    words = {"py", "__init__", *re.findall(r"\w+", " ".join(uses))}
+    if re.search(r"-m\W+(?:benchmarks|scripts)\b", text):
+        words.add("__main__")
+    return {tool for tool in tools if words.issuperset(re.findall(r"\w+", tool))}
 
 
 def _pages_in(text: str, pages: set[str]) -> set[str]:

@@ -30,6 +30,7 @@ from scripts.parts import (
     select,
     total,
 )
+from tests.harness.tiers import SUITES
 
 SUMMARY = Path("build/release/summary")
 RECORDS = Path("build/release/parts")
@@ -40,6 +41,8 @@ SEEDS_PER_VERSION = 10_000
 LAST_CLIENT = "tests/previous_release"
 """A few long tests in one file. With `--dist=loadfile`, they would start last and run serially."""
 VERSIONS = "scripts/versions.sh"
+OF_PROJECT = ("tests/benchmarks/", "tests/manual/", "tests/tooling/")
+"""The tests that read most of the repository, so that almost every commit repeats their part."""
 
 
 def first_seed(version: str) -> int:
@@ -49,10 +52,15 @@ def first_seed(version: str) -> int:
 
 
 def by_suite(files: Iterable[str]) -> dict[str, list[str]]:
-    """Group test files by their folder in tests/. The other files go by their top folder."""
+    """Group test files into the suites that need other programs, `project` and `source`.
+
+    A part for each folder would leave most workers idle, because many folders have only a few files
+    of this tier.
+    """
     suites = defaultdict(list)
     for file in files:
-        suites[Path(file).parent.parts[:2][-1]].append(file)
+        own = (Path(folder).name for folder in SUITES if file.startswith(f"{folder}/"))
+        suites[next(own, "project" if file.startswith(OF_PROJECT) else "source")].append(file)
     return suites
 
 

@@ -169,6 +169,8 @@ TREE = {
     "tests/harness/tiers.py": "SUITES = 'tests/one', 'tests/two'",
     "tests/one/test_one.py": "from tests.support.net import relay; Page('tls.md')  # test_four",
     "tests/two/test_two.py": "run('tests/three/test_three.py'); text_of('reference/limits')",
+    "tests/two/conftest.py": "from benchmarks.size import churn",
+    "benchmarks/size/churn.py": "from tests.support.load.burst import start; open('sizing.md')",
     "tests/three/test_three.py": "from tests.four import programs; ROOT.glob('protos/*')",
     "tests/support/net/relay.py": "import tests.support.disks.full",
     "tests/support/disks/full.py": "",
@@ -197,12 +199,14 @@ EVERY_PART = "seeds-default platforms one two all"
         ("tests/one/conftest.py", "platforms one all"),
         ("tests/support/disks/full.py", "platforms one all"),
         ("tests/support/disks/other.py", "platforms all"),
+        ("tests/support/load/burst.py", "platforms two all"),
         ("tests/three/test_three.py", "two all"),
         ("tests/four/programs.py", "platforms two all"),
         ("tests/four/test_four.py", "all"),
         ("chaos/test_partition.py", "all"),
         ("docs/tls.md", "one all"),
         ("docs/reference/limits.md", "two all"),
+        ("docs/sizing.md", "two all"),
         ("docs/releasing.md", "all"),
         ("CHANGELOG.md", ""),
     ],
@@ -218,20 +222,29 @@ def test_a_change_repeats_the_parts_that_it_can_affect(checkout, check, changed,
     assert check(parts) == (0, repeated.split())
 
 
-@pytest.mark.parametrize("test", ['open("CHANGELOG.md")', 'ROOT.glob("*.md")'])
-def test_the_changelog_repeats_a_part_that_reads_it(checkout, check, test):
+@pytest.mark.parametrize(
+    ("page", "test"),
+    [
+        ("CHANGELOG.md", 'open("CHANGELOG.md")'),
+        ("CHANGELOG.md", 'ROOT.glob("*.md")'),
+        ("docs/chaos.md", 'run("pytest", "--collect-only")'),
+    ],
+)
+def test_a_page_repeats_a_part_that_reads_it(checkout, check, page, test):
     parts = {"a": Part(["true", "tests/test_a.py"])}
-    commit(checkout, {"tests/test_a.py": test, "CHANGELOG.md": "unreleased"})
+    commit(checkout, {"tests/test_a.py": test, page: "unreleased"})
     check(parts)
 
-    commit(checkout, {"CHANGELOG.md": "released"})
+    commit(checkout, {page: "released"})
 
     assert check(parts) == (0, ["a"])
 
 
-def test_each_test_file_is_in_the_parts_of_its_folder():
+def test_each_test_file_is_in_the_parts_of_its_suite():
     containers = ["tests/containers/test_a.py", "tests/containers/test_b.py"]
-    shared = ["chaos/test_a.py", "tests/test_b.py", "tests/x/test_c.py", "tests/x/y/test_d.py"]
+    source = ["tests/chaos/test_c.py", "tests/test_b.py", "tests/x/y/test_d.py"]
+    project = ["tests/manual/test_f.py", "tests/tooling/test_g.py"]
+    shared = ["chaos/test_a.py", "tests/compat/test_h.py", *source, *project]
     last_client = "tests/previous_release/test_e.py"
 
     parts = release.parts_of(
@@ -241,8 +254,9 @@ def test_each_test_file_is_in_the_parts_of_its_folder():
     files = {name: [it for it in parts[name].command if it.endswith(".py")] for name in parts}
     assert {name: found for name, found in files.items() if found} == {
         "suites/chaos": shared[:1],
-        "suites/tests": shared[1:2],
-        "suites/x": shared[2:],
+        "suites/compat": shared[1:2],
+        "suites/source": source,
+        "suites/project": project,
         "suites-exclusive/chaos": shared[:1],
         "suites-last-client": [last_client],
         "containers/a": containers[:1],
