@@ -2,12 +2,13 @@
 
 `@dataclass(frozen=True)` compiles six methods, which takes almost a millisecond. A new client loads
 the classes of all its features, although most programs use few of them. A subclass of `Frozen`
-therefore compiles its methods on first use, which needs no import. Each call of such a method costs
-slightly more, so a class that nearly every call creates, such as `Entry`, is an ordinary dataclass.
+therefore compiles the four largest methods on first use, which needs no import. Each call of such a
+method costs slightly more, so a class that nearly every call creates, such as `Entry`, is an
+ordinary dataclass.
 """
 
 from collections.abc import Sequence
-from dataclasses import FrozenInstanceError, dataclass, field, fields, make_dataclass
+from dataclasses import dataclass, field, fields, make_dataclass
 from functools import cache
 from typing import Any, dataclass_transform
 
@@ -37,18 +38,15 @@ class _CompiledOnUse:
 
 @dataclass_transform(frozen_default=True, field_specifiers=(field,))
 class Frozen:
-    """Base class of immutable values. Each subclass is a dataclass."""
+    """Base class of immutable values. Each direct subclass is a frozen dataclass."""
 
     def __init_subclass__(cls) -> None:
-        dataclass(cls, init=False, repr=False, eq=False)
+        if Frozen not in cls.__bases__:
+            return  # It inherits the fields and the methods, like any subclass of a dataclass.
+        # `dataclass` lets a frozen class inherit only from classes that it has frozen itself.
+        dataclass(cls, frozen=True, init=False, repr=False, eq=False)
         for name in {"__init__", "__repr__", "__eq__", "__hash__"} - vars(cls).keys():
             setattr(cls, name, _CompiledOnUse(cls, name))
-
-    def __setattr__(self, name: str, value: object) -> None:
-        raise FrozenInstanceError(f"cannot assign to field {name!r}")
-
-    def __delattr__(self, name: str) -> None:
-        raise FrozenInstanceError(f"cannot delete field {name!r}")
 
     def __getstate__(self: Any) -> list[object]:
         """Return the state that a frozen dataclass with slots has in a pickle."""

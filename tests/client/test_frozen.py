@@ -39,6 +39,31 @@ def outcome(use, kind):
         return type(error), str(error).replace(kind.__name__, "KIND")
 
 
+def subclass_with_a_field(kind):
+    @dataclass(frozen=True)
+    class Derived(kind):
+        note: str = ""
+
+    return asdict(Derived("A", note="n"))
+
+
+def subclass_with_attributes(kind):
+    class Derived(kind):
+        label: str = "not a field"
+
+        def __init__(self, name):
+            super().__init__(name)
+            self.own = name * 2
+
+        def __repr__(self):
+            return self.own
+
+    class Inheriting(Derived):
+        pass
+
+    return asdict(Inheriting("a")), Inheriting("a")
+
+
 USES = {
     "repr": lambda kind: kind("A", secret="hidden"),
     "missing argument": lambda kind: kind(),
@@ -54,6 +79,8 @@ USES = {
     "signature": inspect.signature,
     "pickled state": lambda kind: kind("a", ["x"], "s", 1).__reduce_ex__(5)[2],
     "pickle": lambda kind: asdict(pickle.loads(pickle.dumps(kind("a", ["x"], "s", 1)))),
+    "subclass with a field": subclass_with_a_field,
+    "subclass with attributes": subclass_with_attributes,
 }
 
 
