@@ -2,9 +2,14 @@
 
 `@dataclass(frozen=True)` compiles six methods, which takes almost a millisecond. A new client loads
 the classes of all its features, although most programs use few of them. A subclass of `Frozen`
-therefore compiles the four largest methods on first use, which needs no import. Each call of such a
-method costs slightly more, so a class that nearly every call creates, such as `Entry`, is an
-ordinary dataclass.
+therefore compiles the four largest methods on first use, which needs no import.
+
+Two kinds of classes are ordinary dataclasses instead:
+
+- A class that nearly every call creates, such as `Entry`, because a method that was compiled on
+  first use costs slightly more in each call.
+- The conditions, actions and operations that a program passes to a write. `dataclasses` no longer
+  works in a finalizer at the interpreter's shutdown, where the write must raise `ClientClosed`.
 """
 
 from collections.abc import Sequence

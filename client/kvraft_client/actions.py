@@ -8,6 +8,7 @@ they do not change.
 """
 # ruff: noqa: A001 - `set`, `min` and `max` are used as `actions.set` and so on
 
+from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
 from typing import Any
@@ -18,7 +19,6 @@ from kvraft_client._arguments.conversions import (
     shown,
     text_hint,
 )
-from kvraft_client._frozen import Frozen
 from kvraft_client._operands.checks import as_pointer
 from kvraft_client._operands.json_numbers import json_number, json_text
 from kvraft_client.conditions import INT64_MAX, INT64_MIN, Data
@@ -40,7 +40,8 @@ class Kind(IntEnum):
     JSON_REMOVE = 10
 
 
-class Action(Frozen):
+@dataclass(frozen=True, slots=True)
+class Action:
     """One step of an update. Create actions with the functions in `kvraft_client.actions`.
 
     Attributes:

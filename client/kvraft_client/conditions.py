@@ -9,6 +9,7 @@ value of another type, raises `WrongType` or `TooLarge` if it decides the condit
 """
 
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from decimal import Decimal
 from enum import IntEnum
 
@@ -18,7 +19,6 @@ from kvraft_client._arguments.conversions import (
     plain_number,
     shown,
 )
-from kvraft_client._frozen import Frozen
 from kvraft_client._operands.checks import as_pointer, is_above
 from kvraft_client._operands.json_numbers import json_number
 from kvraft_client._prefixes import without_wildcard
@@ -88,7 +88,8 @@ class Condition:
         )
 
 
-class Clause(Condition, Frozen):
+@dataclass(frozen=True, slots=True)
+class Clause(Condition):
     """One comparison, evaluated by the store.
 
     Attributes:
@@ -106,7 +107,8 @@ class Clause(Condition, Frozen):
     pointer: str = ""
 
 
-class All(Condition, Frozen):
+@dataclass(frozen=True, slots=True)
+class All(Condition):
     """A condition that is true if all of its parts are true. Created by `&`.
 
     Attributes:
@@ -116,7 +118,8 @@ class All(Condition, Frozen):
     parts: tuple[Condition, ...]
 
 
-class AnyOf(Condition, Frozen):
+@dataclass(frozen=True, slots=True)
+class AnyOf(Condition):
     """A condition that is true if at least one of its parts is true. Created by `|`.
 
     Attributes:
@@ -126,7 +129,8 @@ class AnyOf(Condition, Frozen):
     parts: tuple[Condition, ...]
 
 
-class Not(Condition, Frozen):
+@dataclass(frozen=True, slots=True)
+class Not(Condition):
     """A condition that is true if its part is false. Created by `~`.
 
     Attributes:

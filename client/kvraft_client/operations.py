@@ -5,13 +5,12 @@ Each function builds an operation and sends nothing. The operation's result appe
 """
 
 from collections.abc import Iterable, Sequence
-from dataclasses import field
+from dataclasses import dataclass, field
 from datetime import timedelta
 from string.templatelib import Template
 
 from kvraft.v1 import kv_pb2
 from kvraft_client._arguments.conversions import as_switch
-from kvraft_client._frozen import Frozen
 from kvraft_client._text.named_values import Values
 from kvraft_client._wire.ranges import key_range, some_prefix, some_range
 from kvraft_client._wire.requests import (
@@ -34,7 +33,8 @@ from kvraft_client.conditions import Condition
 from kvraft_client.errors import InvalidRequest
 
 
-class Operation(Frozen):
+@dataclass(frozen=True, slots=True)
+class Operation:
     """One step of a transaction. Create operations with the functions in
     `kvraft_client.operations`.
 

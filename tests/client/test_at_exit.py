@@ -8,7 +8,7 @@ pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
 
 PROGRAM = """
 import atexit, sys
-from kvraft_client import Client
+from kvraft_client import Client, actions, conditions, operations
 
 kv = Client(sys.argv[1], timeout=20)
 lease = kv.lease(ttl=60).__enter__()
@@ -39,6 +39,9 @@ CALLS = (
     "kv.lock('other').acquire()",
     "next(watch)",
     "kv.status()",
+    "kv.put('k', 'v', when=~(it := conditions.exists('a')) & it | it)",
+    "kv.update('k', actions.add(1))",
+    "kv.txn(then=[operations.get('k')])",
 )
 ENDS = (
     "lock.release()",

@@ -96,8 +96,7 @@ class RenewalResult(UpdateResult):
         return False
 
 
-@dataclass(frozen=True, slots=True)
-class PutResult:
+class PutResult(Frozen):
     """The result of a put in a transaction.
 
     Attributes:
