@@ -180,7 +180,7 @@ def transaction_half_applied() -> Patch:
     """Bug: if one operation of a transaction is rejected, earlier operations still apply."""
     write = Keys.write
 
-    def does_what_it_can(self: Keys, plan: Plan, mutation: KeyWrite) -> Result | Unfinished:
+    def write_partially(self: Keys, plan: Plan, mutation: KeyWrite) -> Result | Unfinished:
         if not isinstance(mutation, KeyMutation):
             return write(self, plan, mutation)
         result = PLANNERS[type(mutation)](plan, mutation)
@@ -188,7 +188,7 @@ def transaction_half_applied() -> Patch:
             self._commit(plan)
         return result
 
-    return replaced(Keys, "write", does_what_it_can)
+    return replaced(Keys, "write", write_partially)
 
 
 @mutant(a_condition_sees_earlier_commands_of_its_entry, "sold-twice")
