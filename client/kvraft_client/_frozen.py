@@ -8,8 +8,8 @@ Two kinds of classes are ordinary dataclasses instead:
 
 - A class that nearly every call creates, such as `Entry`, because a method that was compiled on
   first use costs slightly more in each call.
-- The conditions, actions and operations that a program passes to a write. `dataclasses` no longer
-  works in a finalizer at the interpreter's shutdown, where the write must raise `ClientClosed`.
+- A class that a write needs before it is sent, such as a condition. `dataclasses` no longer works
+  in a finalizer at the interpreter's shutdown, where the write must raise `ClientClosed`.
 """
 
 from collections.abc import Sequence

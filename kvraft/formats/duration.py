@@ -5,8 +5,8 @@ lazy from decimal import Decimal
 
 UNITS_MS = {"d": 86_400_000, "h": 3_600_000, "m": 60_000, "s": 1_000, "ms": 1}
 EXAMPLES = "500ms, 30s, 5m, 1h30m or 7d"
-_PART = re.compile(r"([0-9]{1,20}(?:\.[0-9]{1,20})?|\.[0-9]{1,20}) ?(ms|s|m|h|d) ?")
-_DURATION = re.compile(f"(?:{_PART.pattern}){{1,100}}")
+_PART = r"([0-9]{1,20}(?:\.[0-9]{1,20})?|\.[0-9]{1,20}) ?(ms|s|m|h|d) ?"
+_DURATION = f"(?:{_PART}){{1,100}}"
 
 
 def milliseconds_in(text: str) -> Decimal | None:
@@ -14,10 +14,10 @@ def milliseconds_in(text: str) -> Decimal | None:
 
     A bare number gives None too, because its unit depends on the option.
     """
-    if not _DURATION.fullmatch(text := text.strip()):
+    if not re.fullmatch(_DURATION, text := text.strip()):
         return None
     return sum(
-        (Decimal(number) * UNITS_MS[unit] for number, unit in _PART.findall(text)), Decimal()
+        (Decimal(number) * UNITS_MS[unit] for number, unit in re.findall(_PART, text)), Decimal()
     )
 
 

@@ -17,13 +17,12 @@ from kvraft.formats.text_file import text_in
 _BLOCK = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 _BEGIN = "-----BEGIN "
 _LEFTOVER = re.compile("-----END |\x06")  # DER's tag for an identifier, which every list contains
-_MAY_BE_KEY = re.compile(
+_MAY_BE_KEY = (
     # Matches a PEM header, or base64 in both letter cases, and all text after it. The base64 is
     # either 40 characters with a digit, or a PEM line of 64 with 16 letters of each case.
-    r"-----BEGIN .*|(?=[a-z0-9+/=]{0,39}[A-Z])(?=[A-Z0-9+/=]{0,39}[a-z])"
+    r"(?s)-----BEGIN .*|(?=[a-z0-9+/=]{0,39}[A-Z])(?=[A-Z0-9+/=]{0,39}[a-z])"
     r"(?:(?=[A-Za-z+/=]{0,39}[0-9])[A-Za-z0-9+/=]{40}"
-    r"|(?=(?:[a-z0-9+/]{0,48}[A-Z]){16})(?=(?:[A-Z0-9+/]{0,48}[a-z]){16})[A-Za-z0-9+/]{64}).*",
-    re.DOTALL,
+    r"|(?=(?:[a-z0-9+/]{0,48}[A-Z]){16})(?=(?:[A-Z0-9+/]{0,48}[a-z]){16})[A-Za-z0-9+/]{64}).*"
 )
 
 
@@ -76,7 +75,7 @@ def authorities(data: bytes) -> bytes:
 
 def without_keys(text: str) -> str:
     """Redact anything that looks like a private key from a message before it is logged."""
-    return _MAY_BE_KEY.sub("(not shown, as it may be a private key)", text)
+    return re.sub(_MAY_BE_KEY, "(not shown, as it may be a private key)", text)
 
 
 def trust(context: ssl.SSLContext, ca: bytes) -> None:

@@ -49,6 +49,27 @@ def test_no_method_of_a_client_needs_an_import(tmp_path, kind):
     assert {"Lock.release", "Lease.check", "Once.stale", "Watch.next"} <= succeeded
 
 
+def test_an_async_client_renews_for_a_blocked_loop_without_the_socket_stream(tmp_path):
+    program = """
+import asyncio, os, sys, time
+from kvraft_client import AsyncClient, Client
+async def main():
+    async with AsyncClient(os.environ["KVRAFT_ENDPOINTS"]) as kv, kv.lease(ttl=2) as lease:
+        await kv.put("k", "v", lease=lease)
+        before = set(sys.modules)
+        time.sleep(3)  # longer than the TTL
+        print(await kv.get("k") is not None, sorted(sys.modules.keys() - before))
+asyncio.run(main())
+print("ngh2" in sys.modules)
+Client("127.0.0.1:1")
+print("ngh2" in sys.modules)
+"""
+    with Cluster(tmp_path, size=1) as cluster:
+        printed = run(program, os.environ | {"KVRAFT_ENDPOINTS": cluster.start().endpoints})
+
+    assert printed.splitlines() == ["True []", "False", "True"]
+
+
 def test_a_program_without_ngh2_can_create_a_client():
     program = """
 import sys; sys.modules["ngh2"] = None

@@ -255,7 +255,7 @@ class LoopWatchdog:
         self, turned: threading.Event, blocked_at: float, has_sent: threading.Event
     ) -> None:
         endpoints = dict.fromkeys((self._state.preferred, *self._state.addresses))
-        config = replace(self._state.config, endpoints=tuple(endpoints))
+        config = replace(self._state.config, endpoints=tuple(endpoints), is_short_lived=True)
         with closing(Caller(config)) as own:
             while self._state.now() < blocked_at + self._limit_s:
                 pause_s = self._pause_s()

@@ -28,7 +28,7 @@ def reason_for_grpcio(address: str, config: ClientConfig) -> str | None:
     rules: dict[str, Callable[[], object]] = {
         "the store is in memory": lambda: config.memory,
         "the program opens the channels (network=)": lambda: config.network is not None,
-        "a command makes too few calls to gain from a socket": lambda: config.is_for_command,
+        "the client makes too few calls to gain from a socket": lambda: config.is_short_lived,
         "only gRPC resolves this kind of address": lambda: not _PLAIN_ADDRESS.fullmatch(address),
         "a second handshake would take long on this slow link": lambda: (
             config.channel_options is SLOW_LINK_OPTIONS

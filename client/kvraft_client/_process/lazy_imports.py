@@ -19,6 +19,10 @@ _PUBLIC = ("access", "actions", "conditions", "errors", "operations")
 _INTERNALS = ("kvraft_client._", "kvraft.formats.", *(f"kvraft_client.{it}" for it in _PUBLIC))
 _OPTIONAL = ("kvraft_client._process.telemetry", "kvraft_client._scheduling.")
 """The modules that import optional libraries, which only the application may decide to load."""
+_THREADS = "kvraft_client._backends.threads"
+"""The backend whose lazy imports load the socket stream. An `AsyncClient` uses this backend only
+while its event loop is blocked, and without that stream.
+"""
 _OF_LIBRARIES = (
     "grpc._channel",  # the first channel
     "encodings.idna",  # the host name of a port check
@@ -37,23 +41,23 @@ def for_command() -> Iterator[None]:
         yield
 
 
-def prepare_calls(*of_backend: str) -> None:
+def prepare_calls(backend: str, *of_backend: str) -> None:
     """Load every module that a call may need, except for the text parser and telemetry."""
     global _modules_when_prepared  # noqa: PLW0603 - a property of the process
-    if _modules_when_prepared == (of_backend, len(sys.modules)):
+    if _modules_when_prepared == (backend, len(sys.modules)):
         return  # Some programs create a client for each request.
-    complete_lazy_imports()
+    complete_lazy_imports(_OPTIONAL if backend == _THREADS else (*_OPTIONAL, _THREADS))
     for name in (*_OF_LIBRARIES, *of_backend):
         import_module(name)
-    _modules_when_prepared = of_backend, len(sys.modules)
+    _modules_when_prepared = backend, len(sys.modules)
 
 
-def complete_lazy_imports() -> None:
+def complete_lazy_imports(skipped: tuple[str, ...] = _OPTIONAL) -> None:
     """Load the modules that the client would load on first use, or wait for their threads."""
     while names := [
         name
         for name in sys.modules.copy()
-        if name.startswith(_INTERNALS) and not name.startswith(_OPTIONAL) and name not in _completed
+        if name.startswith(_INTERNALS) and not name.startswith(skipped) and name not in _completed
     ]:
         for name in names:
             module = import_module(name)

@@ -17,9 +17,9 @@ FORMS = (
 )
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
-_NUMBER = re.compile(r"[0-9]{1,20}(\.[0-9]{1,20})?")
-_REVISION = re.compile(r"rev:([0-9]{1,19})")
-_TIME_OF_DAY = re.compile(r"([0-9]{1,2})(:[0-9]{2}(?::[0-9]{2})?)")
+_NUMBER = r"[0-9]{1,20}(\.[0-9]{1,20})?"
+_REVISION = r"rev:([0-9]{1,19})"
+_TIME_OF_DAY = r"([0-9]{1,2})(:[0-9]{2}(?::[0-9]{2})?)"
 
 
 def as_moment(given: object) -> Moment:
@@ -56,15 +56,15 @@ def unix_ms_of(time: datetime) -> int:
 
 
 def _parsed(text: str) -> Moment:
-    if (revision := _REVISION.fullmatch(text)) and 1 <= int(revision[1]) <= INT64_MAX:
+    if (revision := re.fullmatch(_REVISION, text)) and 1 <= int(revision[1]) <= INT64_MAX:
         return int(revision[1])
-    if _NUMBER.fullmatch(text):
+    if re.fullmatch(_NUMBER, text):
         raise _bare_number(text)
-    if text.startswith("@") and _NUMBER.fullmatch(text[1:]):
+    if text.startswith("@") and re.fullmatch(_NUMBER, text[1:]):
         return _EPOCH + int(Decimal(text[1:]) * 1_000) * _MILLISECOND
     if (age_ms := milliseconds_in(text)) is not None:
         return _ago(int(age_ms) * _MILLISECOND)
-    clock = _TIME_OF_DAY.fullmatch(text)
+    clock = re.fullmatch(_TIME_OF_DAY, text)
     today = datetime.now(UTC).astimezone().date()
     try:
         time = datetime.fromisoformat(

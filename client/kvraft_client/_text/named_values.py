@@ -14,7 +14,7 @@ Values = Mapping[str, Any]
 None. A JSON action accepts anything that `json.dumps` accepts. A `Decimal` stays exact.
 """
 
-_INSIDE_TEXT = re.compile(r"(?<![^\W_]):([^\W\d]\w*)")
+_INSIDE_TEXT = r"(?<![^\W_]):([^\W\d]\w*)"
 """A `:name` in a text. After a letter or a digit, as in `lock:owner`, a colon is a separator."""
 
 
@@ -26,7 +26,7 @@ def ambiguity_of(text: bytes, values: Values, *, is_argument: bool = False) -> s
     if b":" not in text:
         return None
     shown = text.decode(errors="backslashreplace")
-    name = next((each for each in _INSIDE_TEXT.findall(shown) if each in values), None)
+    name = next((each for each in re.findall(_INSIDE_TEXT, shown) if each in values), None)
     if name is None:
         return None
     advice = (

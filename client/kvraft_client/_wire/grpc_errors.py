@@ -13,7 +13,7 @@ from kvraft_client._policy.failures import OLDER_NODE, Failure, Outcome
 _DETAILS_KEY = "grpc-status-details-bin"
 _ERROR_INFO_TYPE = "google.rpc.ErrorInfo"
 _DOMAIN = "kvraft"
-_PREAMBLE = re.compile(r"^failed to connect to all addresses; last error: [A-Z_]+: \S+: ")
+_PREAMBLE = r"^failed to connect to all addresses; last error: [A-Z_]+: \S+: "
 """The boilerplate that gRPC puts before a connection error. It is removed because the client's
 message already names the endpoint.
 """
@@ -28,7 +28,7 @@ def failure_from(error: grpc.RpcError, endpoint: str, *, sent: bool) -> Failure:
     details that a kvraft node attached, which have the domain "kvraft".
     """
     code = error.code().name
-    message = _PREAMBLE.sub("", error.details() or code)
+    message = re.sub(_PREAMBLE, "", error.details() or code)
     info = _error_info(error)
     if info is None:
         if message == _TOO_MANY_CALLS:

@@ -23,7 +23,7 @@ from kvraft.v1 import (
 from kvraft_client._policy.failures import Effect
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, eq=False)
 class Method[Request: Message, Response: Message]:
     """One gRPC method."""
 
