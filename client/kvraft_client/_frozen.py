@@ -2,7 +2,8 @@
 
 `@dataclass(frozen=True)` compiles six methods, which takes almost a millisecond. A new client loads
 the classes of all its features, although most programs use few of them. A subclass of `Frozen`
-therefore compiles the four largest methods on first use, which needs no import.
+therefore compiles its methods on first use, which needs no import. `dataclass` does not know that
+such a class is frozen, so it refuses to derive a frozen dataclass from it.
 
 Two kinds of classes are ordinary dataclasses instead:
 
@@ -13,7 +14,7 @@ Two kinds of classes are ordinary dataclasses instead:
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field, fields, make_dataclass
+from dataclasses import FrozenInstanceError, dataclass, field, fields, make_dataclass
 from functools import cache
 from typing import Any, dataclass_transform
 
@@ -48,10 +49,19 @@ class Frozen:
     def __init_subclass__(cls) -> None:
         if Frozen not in cls.__bases__:
             return  # It inherits the fields and the methods, like any subclass of a dataclass.
-        # `dataclass` lets a frozen class inherit only from classes that it has frozen itself.
-        dataclass(cls, frozen=True, init=False, repr=False, eq=False)
+        dataclass(cls, init=False, repr=False, eq=False)
         for name in {"__init__", "__repr__", "__eq__", "__hash__"} - vars(cls).keys():
             setattr(cls, name, _CompiledOnUse(cls, name))
+
+    def __setattr__(self, name: str, value: object) -> None:
+        if _is_frozen(self, name):
+            raise FrozenInstanceError(f"cannot assign to field {name!r}")
+        super().__setattr__(name, value)
+
+    def __delattr__(self, name: str) -> None:
+        if _is_frozen(self, name):
+            raise FrozenInstanceError(f"cannot delete field {name!r}")
+        super().__delattr__(name)
 
     def __getstate__(self: Any) -> list[object]:
         """Return the state that a frozen dataclass with slots has in a pickle."""
@@ -60,3 +70,8 @@ class Frozen:
     def __setstate__(self: Any, state: Sequence[object]) -> None:
         for each, value in zip(fields(self), state, strict=False):  # An older release had fewer.
             object.__setattr__(self, each.name, value)
+
+
+def _is_frozen(value: Any, name: str) -> bool:
+    """As with a frozen dataclass, a further subclass may have attributes beside the fields."""
+    return Frozen in type(value).__bases__ or any(each.name == name for each in fields(value))

@@ -39,14 +39,6 @@ def outcome(use, kind):
         return type(error), str(error).replace(kind.__name__, "KIND")
 
 
-def subclass_with_a_field(kind):
-    @dataclass(frozen=True)
-    class Derived(kind):
-        note: str = ""
-
-    return asdict(Derived("A", note="n"))
-
-
 def subclass_with_attributes(kind):
     class Derived(kind):
         label: str = "not a field"
@@ -79,7 +71,7 @@ USES = {
     "signature": inspect.signature,
     "pickled state": lambda kind: kind("a", ["x"], "s", 1).__reduce_ex__(5)[2],
     "pickle": lambda kind: asdict(pickle.loads(pickle.dumps(kind("a", ["x"], "s", 1)))),
-    "subclass with a field": subclass_with_a_field,
+    "assignment in a subclass": lambda kind: setattr(type("Mine", (kind,), {})("a"), "age", 1),
     "subclass with attributes": subclass_with_attributes,
 }
 
