@@ -59,7 +59,7 @@ def seen(monkeypatch):
     for module in threads, aio:
         record(module, "is_port_down", "port")
     monkeypatch.setattr(outage, "DOWN_MAX_S", 3_600.0)
-    monkeypatch.setattr(outage, "TURN_MAX_S", 0.0)
+    monkeypatch.setattr(outage, "CHECK_PAUSE_MAX_S", 0.0)
     return events
 
 

@@ -89,7 +89,7 @@ def test_acquiring_all_locks_at_once_never_deadlocks(sets, chance):
         words = [name.decode() for name in names]
         answer = apply(machine, acquire(f"{number}", *words, owner=b"o%d" % number))
         assert isinstance(answer, AcquireResult)
-        left[b"%d" % number] = answer.record
+        left[b"%d" % number] = answer.place
     while left:
         held = [
             key
