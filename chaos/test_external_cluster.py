@@ -188,6 +188,7 @@ def test_nodes_that_read_locally_are_found(operate, tmp_path):
 
 
 @pytest.mark.parametrize(("command", "error"), [("true", "no effect"), ("false", "exit status 1")])
+@pytest.mark.tier("release")
 def test_commands_without_effect_make_the_run_unknown(operate, tmp_path, command, error):
     node = {"node": "leader"}
     steps = Step(0, 100, "isolate-leader"), Step(0, 100, "kill", node), Step(200, 9, "pause", node)

@@ -28,6 +28,8 @@ CHECKERS = {
     "plain-pysyncobj": "linearizability",
 }
 """The checker that is there for this mistake; others may find it too."""
+IN_RELEASE = pytest.mark.tier("release")
+OVER_HTTP = [pytest.param(name, True, marks=IN_RELEASE) for name in ("no-identity", "local-reads")]
 
 
 @contextmanager
@@ -47,7 +49,7 @@ def test_every_control_is_listed_with_its_checker():
 
 @pytest.mark.parametrize(
     ("name", "http"),
-    [*(case(name) for name in sorted(NEGATIVES)), ("no-identity", True), ("local-reads", True)],
+    [*(case(name) for name in sorted(NEGATIVES)), *OVER_HTTP],
 )
 def test_each_negative_control_is_found_invalid(name, http, tmp_path, proxies, progress):
     progress(f"{name}: {NEGATIVES[name].sentence}")

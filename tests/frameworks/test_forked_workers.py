@@ -168,9 +168,7 @@ def is_fresh(value):
     return lambda answer: (answer["checkout"], answer["cut_off_s"]) == (value, 0)
 
 
-@pytest.mark.parametrize(
-    "server", sampled(SERVERS, "uwsgi", "uwsgi-threaded-workers", "gunicorn-preload"), indirect=True
-)
+@pytest.mark.parametrize("server", sampled(SERVERS, "uwsgi", "gunicorn-preload"), indirect=True)
 def test_every_worker_follows_the_settings_and_has_its_own_client(server, kv):
     server.ask_both(accept=is_fresh("on"))
     kv.put("shop/checkout", "off")
@@ -187,7 +185,9 @@ def test_every_worker_follows_the_settings_and_has_its_own_client(server, kv):
     assert [server.ask("/store", key="order-1") for _ in range(5)] == [original] * 5
 
 
-@pytest.mark.parametrize("server", ["uwsgi", "gunicorn-preload"], indirect=True)
+@pytest.mark.parametrize(
+    "server", sampled(["uwsgi", "gunicorn-preload"], "gunicorn-preload"), indirect=True
+)
 def test_a_replaced_worker_never_passes_old_settings_off_as_fresh(server, kv):
     for turn in map(str, range(3)):
         old = [each["pid"] for each in server.ask_both()]
@@ -212,6 +212,7 @@ def test_a_worker_that_starts_during_an_outage_says_that_its_settings_are_old(se
     server.ask_both(accept=is_fresh("off"))
 
 
+@pytest.mark.tier("release")
 def test_the_master_of_uwsgi_holds_no_lock(tmp_path):
     """The shared cluster still has the locks of killed workers."""
     with Cluster(tmp_path) as cluster, cluster.start().client() as kv:

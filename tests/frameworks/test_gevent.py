@@ -44,6 +44,7 @@ def test_the_examples_of_the_client_and_of_locks(cluster, tmp_path):
     ]
 
 
+@pytest.mark.tier("release")
 def test_the_examples_of_the_recipes(cluster):
     paths = sorted((ROOT / "docs/recipes/examples").glob("*.py"))
     shown = [re.sub("(?m)^# ", "", each.read_text().split("\n# Output:\n")[1]) for each in paths]

@@ -41,6 +41,7 @@ def network(cluster):
         yield relayed
 
 
+@pytest.mark.tier("release")
 def test_all_processes_have_ended_when_the_next_holder_starts(cluster, machine, tmp_path):
     """The cases run side by side, because each waits for a whole lease."""
     reads, unread = os.pipe()

@@ -94,7 +94,7 @@ def both_clients_survive(failing, others, fail):
         list(pool.map(run, (Client, AsyncClient)))
 
 
-@pytest.mark.parametrize("cut_from", ["peers", "everything"])
+@pytest.mark.parametrize("cut_from", sampled(["peers", "everything"], "peers"))
 @pytest.mark.parametrize("role", sampled(["leader", "follower"], "leader"))
 def test_a_client_leaves_a_cut_off_node(tmp_path, cut_from, role):
     with LocalCluster(tmp_path) as cluster:

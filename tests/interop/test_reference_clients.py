@@ -135,6 +135,7 @@ def run_example(language, **variables):
     return captured(tools.reference_program(language, "seats"), env=os.environ | variables)
 
 
+@pytest.mark.tier("release")
 def test_the_go_sources_pass_gofmt_and_vet():
     """The build of the TypeScript sources is their check."""
     options = {"cwd": tools.reference_client("go"), "env": tools.BUILD_VARIABLES | os.environ}

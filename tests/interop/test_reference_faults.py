@@ -182,7 +182,6 @@ def test_the_clients_keep_their_guarantees(site, form):
     assert max((*each.slowest, each.client.language) for each in workloads)[0] < SLOWEST_S
 
 
-@pytest.mark.tier("slow")
 @pytest.mark.parametrize("site", ["closed"], indirect=True)
 def test_a_client_without_request_ids_is_convicted(site):
     """After the cut, the leader may replicate only one more entry, which must have an increment."""

@@ -99,6 +99,7 @@ def test_the_limits_are_those_of_the_store():
     assert re.findall(r"\| ([\d,]+) keys", GUIDE) == [f"{each:,}" for each in limits]
 
 
+@pytest.mark.tier("release")
 def test_the_race_finder_passes_the_shop_only_with_its_check(monkeypatch):
     results = []
     monkeypatch.setitem(sys.modules, "box_office", box_office())

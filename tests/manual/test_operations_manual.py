@@ -457,6 +457,7 @@ def test_a_node_moves_with_its_disk_and_no_other_one_is_restarted(site):
     until(lambda: "the cluster's member list, in which n1 is at" in site.log("2"))
 
 
+@pytest.mark.tier("release")
 def test_one_node_grows_to_five_and_shrinks_and_its_machine_is_replaced(site):
     site.start("1", SERVE_FIRST)
     until(lambda: site.run(BEGIN_FIRST)[0] == 0)
@@ -628,6 +629,7 @@ def test_systemd_finds_no_mistake_in_the_unit(tmp_path):
     sampled([FROM_CHECKOUT, FROM_WHEEL, FROM_GIT], FROM_CHECKOUT),
     ids=["checkout", "wheel", "git"],
 )
+@pytest.mark.tier("release")
 def test_the_installation(site, monkeypatch, source):
     (site.folder / "bin").mkdir()
     (site.folder / "dist").mkdir()

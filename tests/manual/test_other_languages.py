@@ -74,6 +74,7 @@ def test_a_count_is_exact_though_the_leader_is_killed(cluster: Cluster, channel)
         assert answered(keys.Update, one_more).entry.value == b"%d" % number
 
 
+@pytest.mark.tier("release")
 def test_a_waiter_stays_queued_while_its_lease_is_renewed(channel) -> None:
     locks = lock_pb2_grpc.LockServiceStub(channel)
     leases = lease_pb2_grpc.LeaseServiceStub(channel)

@@ -31,7 +31,7 @@ COMMANDS = (
 """That the manual shows with options."""
 
 
-@pytest.mark.parametrize("release", sampled(RELEASES, "0.1", LAST_RELEASE))
+@pytest.mark.parametrize("release", sampled(RELEASES, LAST_RELEASE))
 def test_the_examples_of_released_versions_still_run(release, dev_cluster, tmp_path):
     """Programs written by them keep working."""
     port = dev_cluster.nodes[0].endpoint.rpartition(":")[2]

@@ -136,6 +136,7 @@ def test_a_program_undoes_changes_by_its_own_rule(cluster, monkeypatch):
         assert values_of(kv) == {b"app/price": b"1"}
 
 
+@pytest.mark.tier("release")
 def test_a_lease_whose_expiry_crashes_the_node_is_left_out_of_the_backup(cluster, shell):
     (save,), node = PAGE.take("A crash in an expiry"), cluster[0]
     (cluster.folder / "sitecustomize.py").write_text(BUG)

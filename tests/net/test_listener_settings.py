@@ -13,7 +13,6 @@ import trustme
 
 from kvraft_client import Client, KvraftError
 from tests.harness.commands import captured
-from tests.harness.tiers import sampled
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.net.listeners import PROBE, Site, context_of, dial, ports
 from tests.support.processes.command_line import kvraft
@@ -135,7 +134,8 @@ def test_the_peer_port_requires_a_certificate_whatever_the_setting_for_clients(s
         site.node.logged("PEER_DID_NOT_RETURN_A_CERTIFICATE")
 
 
-@pytest.mark.parametrize("closes_grpc", sampled([False, True], False))
+@pytest.mark.parametrize("closes_grpc", [False, True])
+@pytest.mark.tier("release")
 def test_an_expired_certificate_ends_http_and_with_the_setting_also_grpc(site, closes_grpc):
     site.start_single(*ports(site.node), *site.tls, f"--client-tls-close-expired={closes_grpc}")
     with Client(site.node.endpoint, timeout=LIMIT_S, **site.issue("bob")) as kv:

@@ -12,6 +12,7 @@ from kvraft.etcd import lease_pb2 as etcd_lease_pb2
 from kvraft.etcd import watch_pb2 as etcd_watch_pb2
 from kvraft.node.garbage import GROWTH_BLOCKS, SurvivorFreezer
 from kvraft.v1 import kv_pb2, lease_pb2, watch_pb2
+from tests.harness.tiers import sampled
 from tests.harness.waiting import eventually
 from tests.support.net import raw_http2 as h2
 from tests.support.nodes.frontend_node import serving
@@ -82,7 +83,7 @@ CALLS = {
 
 
 @pytest.mark.parametrize("window", [0, h2.HUGE], ids=["unread", "read"])
-@pytest.mark.parametrize("name", CALLS)
+@pytest.mark.parametrize("name", sampled(CALLS, "get", "pipelined lists", "watch", "etcd watch"))
 @pytest.mark.asyncio
 async def test_a_call_whose_client_disconnects_leaves_no_reference_cycle(name, window):
     method, request = CALLS[name]

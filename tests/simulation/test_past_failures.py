@@ -32,6 +32,7 @@ def test_a_kept_failure_does_not_recur(failure):
 
 
 @pytest.mark.usefixtures("_whole_runs")
+@pytest.mark.tier("release")
 def test_a_kept_failure_occurs_with_its_bug(failure):
     """A file whose plan no longer meets the bug shows nothing: record it again, or remove it."""
     assert failure.kinds[0] in {each.kind for each in violations(failure, failure.mutant)}

@@ -59,6 +59,7 @@ def python(tmp_path_factory):
     return run
 
 
+@pytest.mark.tier("release")
 def test_each_chaos_test_is_collected_or_names_the_installation(python):
     options = "--collect-only", "-q", "-m", "long or not long", "-p", "no:cacheprovider"
     done = python("-m", "pytest", *options, "chaos")

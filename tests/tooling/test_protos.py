@@ -69,6 +69,7 @@ def test_another_generator_is_refused(tmp_path: Path) -> None:
     assert f"needs grpcio-tools=={TOOLS_VERSION}, found 1.85.1" in done.stderr
 
 
+@pytest.mark.tier("release")
 def test_buf_finds_only_a_badly_named_enum_value(protos: Path) -> None:
     """buf comes from npm; skipped where that or its registry cannot be reached."""
     npx = shutil.which("npx")

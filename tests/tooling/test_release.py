@@ -211,6 +211,7 @@ EVERY_PART = "seeds-default platforms one two all"
         ("CHANGELOG.md", ""),
     ],
 )
+@pytest.mark.tier("release")
 def test_a_change_repeats_the_parts_that_it_can_affect(checkout, check, changed, repeated):
     parts = dict.fromkeys(["seeds-default", "platforms"], Part(["true"]))
     parts |= {name: Part(["true", file]) for name, file in READERS.items()}

@@ -32,7 +32,7 @@ def machines(tmp_path):
         yield cluster.start()
 
 
-@pytest.mark.parametrize("turn", [0, 2], ids=["leader first", "leader last"])
+@pytest.mark.parametrize("turn", sampled([0, 2], 2), ids=["leader first", "leader last"])
 def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, turn):
     traffic = Traffic(machines.endpoints)
     leader = machines.leader()
@@ -139,6 +139,7 @@ def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release
 
 
 @pytest.mark.parametrize("old", sampled(BEFORE_SWITCH, "1.0"))
+@pytest.mark.tier("release")
 def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed, old):
     machines, held = mixed(old, "n1 n2 n3"), VERSIONS[old]
     until(lambda: {in_use(each) for each in machines} == {held})

@@ -128,6 +128,7 @@ def traffic_of(kv, name):
     assert kv.metrics().sessions == 1
 
 
+@pytest.mark.tier("release")
 def test_a_cluster_under_traffic_closes_without_a_failed_call(cluster, caplog):
     wait_until_closable(cluster.endpoints)
     with ExitStack() as stack:

@@ -328,6 +328,7 @@ def test_a_blocked_event_loop_keeps_its_lock(module_cluster: Cluster) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.tier("release")
 def test_an_event_loop_that_hangs_loses_its_lock(module_cluster: Cluster) -> None:
     endpoints = module_cluster.endpoints
 

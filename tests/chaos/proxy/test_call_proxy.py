@@ -64,6 +64,7 @@ def proxy(module_cluster):
         each.process.communicate()
 
 
+@pytest.mark.tier("release")
 def test_an_application_goes_on_under_faults_and_ctrl_c_ends_them(proxy):
     front = proxy("--seed", "5", "--faults", "cut,refuse,delay")
     with Client(front.endpoints, timeout=LIMIT_S) as kv:

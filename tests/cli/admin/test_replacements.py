@@ -67,6 +67,7 @@ def test_the_leader_finishes_the_replacement_of_a_dead_member(machines):
     assert member(n2, "replace", "n33", n4).exit_code == member(n2, "remove", "n33").exit_code == 1
 
 
+@pytest.mark.tier("release")
 def test_two_commands_at_once_replace_their_only_endpoint(machines):
     new, n4 = begin(machines)
     n1 = machines["n1"]

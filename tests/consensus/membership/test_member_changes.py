@@ -82,6 +82,7 @@ def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(
     print(f"longest gap: {max(b - a for a, b in pairwise(written_at)):.2f} s")  # noqa: T201
 
 
+@pytest.mark.tier("release")
 def test_a_node_joins_with_tls_and_a_name_and_heals_a_damaged_directory(machines, tmp_path):
     authority = trustme.CA()
     issued = authority.issue_cert("node.example")

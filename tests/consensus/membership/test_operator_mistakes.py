@@ -189,6 +189,7 @@ def test_another_backup_for_a_restored_node_is_refused(machines):
     alone.logged(f"{alone.data} was restored from a different backup than {second}")
 
 
+@pytest.mark.tier("release")
 def test_restoring_two_nodes_one_by_one_does_not_replace_newer_data(machines):
     everyone = machines.nodes
     machines.start()
@@ -336,6 +337,7 @@ def test_a_copy_becomes_a_cluster_of_its_own(machines):
     assert value(machines["n2"], "only/staging") is None
 
 
+@pytest.mark.tier("release")
 def test_two_processes_with_copies_of_one_disk_are_refused_by_name(machines):
     """The directory is copied to a new machine, while the old node still runs."""
     machines.start()

@@ -55,6 +55,7 @@ def test_a_former_machine_that_boots_first_and_empty_does_not_take_the_name(mach
     assert "copy" not in new.log
 
 
+@pytest.mark.tier("release")
 def test_a_new_node_is_found_by_the_members_when_its_join_addresses_are_dead(machines):
     begin(machines)
     n1, n2, _ = machines

@@ -138,6 +138,7 @@ def test_a_restarted_node_serves_etcd_clients_only_after_a_read_barrier(machines
         )
 
 
+@pytest.mark.tier("release")
 def test_a_node_that_never_caught_up_gives_only_the_recovery_token_a_marked_backup(
     machines, with_recovery, tmp_path
 ):
@@ -225,6 +226,7 @@ def test_a_new_cluster_that_requires_access_control_is_never_open(machines, with
     assert code_of(n2, "get") == "UNAUTHENTICATED"
 
 
+@pytest.mark.tier("release")
 def test_the_restore_of_an_open_backup_says_so_and_can_stay_closed(machines, with_recovery):
     n1, backup = machines["n1"], machines.folder / "backup"
     n1.serve("--single")

@@ -186,6 +186,7 @@ def distant_client(world):
 @pytest.mark.parametrize(
     "slow_down", [slow_disks, slow_disk_of_the_leader, distant_nodes, distant_client]
 )
+@pytest.mark.tier("release")
 def test_a_slow_cluster_causes_no_more_node_changes_than_without_the_checks(slow_down, streams):
     def changes():
         with shipped_cluster() as cluster:

@@ -163,6 +163,7 @@ def test_a_stopped_holder_and_its_stopped_waiters_delay_the_others_by_one_turn(h
     assert hot.world.shared.counters["turns_lapsed"] == 1
 
 
+@pytest.mark.tier("release")
 def test_a_hand_written_loop_keeps_committing_beside_turns_although_it_is_slower(hot):
     for number in range(4):
         hot.start(f"c{number}")

@@ -63,6 +63,7 @@ def test_each_workload_is_valid_under_faults(workload, seen):
     assert run.operations > OPERATIONS_MIN
 
 
+@pytest.mark.tier("release")
 def test_a_checker_without_a_verdict_is_counted(monkeypatch):
     def gives_up(key, history, **_limits):
         return KeyReport(key, Verdict.UNKNOWN, len(history), 0)

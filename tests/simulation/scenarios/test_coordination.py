@@ -75,6 +75,7 @@ def test_a_faulty_client_is_convicted_within_20_seeds(violations, monkeypatch):
         ("commit_after_the_loss_of_its_lock", "locked-write-after-loss"),
     ],
 )
+@pytest.mark.tier("release")
 def test_a_faulty_locked_change_is_convicted_within_20_seeds(mutant, violation, monkeypatch):
     monkeypatch.setattr(workload, "WEIGHTS", {"locked_changes": 50})
     monkeypatch.setattr(balances, "RUSH_CALLS", 0)

@@ -90,6 +90,7 @@ def test_kinds_that_are_not_simulated_are_named(tmp_path, capsys):
 AWAY = planned(Step(300, 7_500, "kill", {"node": "follower"}), workload="mix")
 
 
+@pytest.mark.tier("release")
 def test_a_store_that_is_silent_during_a_harmless_fault_is_found():
     honest = PlannedCampaign(AWAY, 1).run()
     with MUTANTS["every_node_needed"].apply():

@@ -23,7 +23,6 @@ from kvraft_client._backends import runtime
 from kvraft_client.conditions import exists, mod_revision
 from kvraft_client.settings import Settings
 from kvraft_client.testing import RaceFound, find_races
-from tests.harness.tiers import sampled
 
 pytestmark = pytest.mark.tier("slow")
 
@@ -265,9 +264,8 @@ def test_a_corrected_program_passes(program, faults, is_bounded):
 
 
 @pytest.mark.parametrize("switches", [0, pytest.param(1, marks=pytest.mark.long)])
-@pytest.mark.parametrize(
-    "program", sampled([unfenced_write, async_unfenced_write], async_unfenced_write)
-)
+@pytest.mark.parametrize("program", [unfenced_write, async_unfenced_write])
+@pytest.mark.tier("release")
 def test_a_fenced_write_survives_every_fault_and_no_thread_is_left(program, switches):
     before = set(threading.enumerate())
     search = find_races(partial(program, is_fixed=True), faults=ALL_FAULTS, max_switches=switches)
