@@ -42,7 +42,8 @@ TIMEOUT_S = 60.0
 WORK_S = 0.003
 SESSION_TTL_S = 86_400
 OWN, COUNTER, LOCK = b"own/%d" % os.getpid(), b"counter", b"lock"
-ORDER = OWN + b"/order"
+ORDER = OWN + b"-order"
+"""No key may begin with `OWN/`, because etcd would take it for a request of the lock `OWN`."""
 VALUES = map(value_of, count())
 GAVE_UP = Conflict, LockTimeout, OutcomeUnknown, Unavailable, TimeoutError
 CALLS: Counter[str] = Counter()
@@ -261,7 +262,6 @@ def main(kind: str, endpoint: str, *files: str) -> None:
         if threads == 1:
             report = repeat(partial(operations[workload], float(limit_s)), *times)
         else:
-            # etcd would take the keys below `OWN/` for earlier requests of the lock `OWN`.
             callers += [new_caller(b"%s-%d" % (OWN, it)) for it in range(len(callers), threads)]
             calls = [partial(getattr(each, workload), float(limit_s)) for each in callers]
             report = repeat_in_threads(calls, *times)
