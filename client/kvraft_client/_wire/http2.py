@@ -22,6 +22,8 @@ _WINDOW = (1 << 31) - 1
 _FRAME_BYTES = 64 << 10
 _PREFIX_BYTES = 5
 """A gRPC message begins with one byte of flags, which are zero, and four bytes of length."""
+_SMALL_BYTES, _KEPT_MAX_BYTES = 32 << 10, 16 << 20
+"""The response size that glibc's initial thresholds suit, and the limit for `_keep_memory`."""
 _CODES = {b"%d" % code.value[0]: code for code in grpc.StatusCode}
 _HTTP_CODES = {
     b"400": grpc.StatusCode.INTERNAL,
@@ -45,6 +47,7 @@ class _Responses:
         """The first `_size` bytes begin a message. The buffer is reused, because the page faults of
         a new one would double the cost of a large value.
         """
+        self._largest = _SMALL_BYTES
 
     def handle(self, event: ngh2.Event) -> None:
         """Deliver each message that an event completes. Raises CallFailed at the stream's end."""
@@ -70,6 +73,9 @@ class _Responses:
                     raise CallFailed(grpc.StatusCode.RESOURCE_EXHAUSTED, text)
                 if body + size > self._size:
                     break
+                if size > self._largest:
+                    self._largest = size
+                    _keep_memory(size)
                 try:
                     message = self._parse(view[body : body + size])
                 except DecodeError as error:
@@ -198,6 +204,16 @@ class Http2Pipeline:
                 self.is_greeted = True
             elif isinstance(event, ngh2.ConnectionClosed):
                 raise _broken(f"error code {event.error_code}")
+
+
+def _keep_memory(size: int) -> None:
+    """Make glibc reuse the memory of responses of this size, which the caller parses and frees.
+
+    glibc shrinks the heap once its free end exceeds twice the largest block that was ever freed. A
+    response and its value reach that limit, so every call would fault their pages in again. This
+    larger block raises the limit, and costs no memory, because nothing touches its pages.
+    """
+    bytes(min(4 * size, _KEPT_MAX_BYTES))
 
 
 def _framed(message: Message) -> bytes:
