@@ -44,7 +44,7 @@ def test_an_address_that_grpc_resolves_differently_stays_on_grpcio(address):
     ("change", "word"),
     [
         ({"network": print}, "network="),
-        ({"is_for_command": True}, "command"),
+        ({"is_short_lived": True}, "too few calls"),
         ({"channel_options": SLOW_LINK_OPTIONS}, "slow link"),
     ],
 )
