@@ -12,8 +12,8 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvraft.cli.ui.exit_status import printing_result
-from kvraft_client import Client
+from kvraft.cli.ui.exit_status import interrupted, printing_result
+from kvraft_client import Client, SessionIdentity
 from tests.harness.commands import captured
 from tests.harness.waiting import until
 from tests.support.client.fake_node import deny
@@ -103,7 +103,7 @@ def test_nothing_is_said_of_an_output_that_nobody_reads(node):
 
 SLOW_THREAD = """
 import sys, time
-from kvraft_client import Client
+from kvraft_client import Client, SessionIdentity
 from kvraft_client._backends import thread_pipeline as pipeline, threads
 from kvraft_client._process.lazy_imports import for_command
 
@@ -172,3 +172,13 @@ def test_ctrl_c_while_the_client_closes_hides_no_answer(kvraft, monkeypatch):
 
     assert (done.exit_code, json.loads(done.stdout)["value"]) == (0, "v")
     assert signal.getsignal(signal.SIGINT) is signal.default_int_handler
+
+
+def test_the_suggested_command_ignores_the_notes_of_the_interruption(capsys):
+    """Python adds a note if Ctrl-C arrives during a lazy import."""
+    error = KeyboardInterrupt()
+    error.identity = SessionIdentity(7, 3)
+    error.add_note("lazy import of 'x' raised an exception during resolution")
+
+    assert interrupted(error).exit_code == 130
+    assert capsys.readouterr().err.endswith("kvraft outcome --session 7 --sequence 3\n")

@@ -167,7 +167,7 @@ def _advice(error: Any) -> str:
     if error.identity is None or getattr(error, "reason", None) == "SESSION_EXPIRED":
         return "the change may or may not have been applied; read the data before you retry"
     # Include the connection options, so that the suggested command asks the same cluster.
-    cluster = "".join(getattr(error, "__notes__", ()))
+    cluster = getattr(error, "cluster_options", "")
     return (
         "the change may or may not have been applied; to find out: "
         f"{_question(error.identity)}{cluster}"

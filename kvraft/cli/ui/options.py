@@ -404,5 +404,5 @@ def _explaining(settings: Settings) -> Iterator[None]:
         yield
     except (Exception, KeyboardInterrupt) as error:
         settings.explain(error)
-        error.add_note(settings.cluster_options)
+        vars(error).setdefault("cluster_options", settings.cluster_options)
         raise
