@@ -68,10 +68,10 @@ class Frozen:
         return [getattr(self, each.name) for each in fields(self)]
 
     def __setstate__(self: Any, state: Sequence[object]) -> None:
-        for each, value in zip(fields(self), state, strict=False):  # An older release had fewer.
+        for each, value in zip(fields(self), state, strict=False):  # Old pickles may be shorter.
             object.__setattr__(self, each.name, value)
 
 
 def _is_frozen(value: Any, name: str) -> bool:
-    """As with a frozen dataclass, a further subclass may have attributes beside the fields."""
+    """Return whether an attribute is read-only. In an indirect subclass, only the fields are."""
     return Frozen in type(value).__bases__ or any(each.name == name for each in fields(value))

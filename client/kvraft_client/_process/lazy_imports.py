@@ -42,7 +42,11 @@ def for_command() -> Iterator[None]:
 
 
 def prepare_calls(backend: str, *of_backend: str) -> None:
-    """Load every module that a call may need, except for the text parser and telemetry."""
+    """Load every module that a call may need, except for the text parser and telemetry.
+
+    `backend` is the name of the client's backend module, and `of_backend` names the modules that
+    the backend's libraries import lazily.
+    """
     global _modules_when_prepared  # noqa: PLW0603 - a property of the process
     if _modules_when_prepared == (backend, len(sys.modules)):
         return  # Some programs create a client for each request.

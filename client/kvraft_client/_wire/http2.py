@@ -22,8 +22,10 @@ _WINDOW = (1 << 31) - 1
 _FRAME_BYTES = 64 << 10
 _PREFIX_BYTES = 5
 """A gRPC message begins with one byte of flags, which are zero, and four bytes of length."""
-_SMALL_BYTES, _KEPT_MAX_BYTES = 32 << 10, 16 << 20
-"""The response size that glibc's initial thresholds suit, and the limit for `_keep_memory`."""
+_SMALL_BYTES = 32 << 10
+"""Responses up to this size stay below glibc's default trim threshold."""
+_KEPT_MAX_BYTES = 16 << 20
+"""Maximum size of the block that `_keep_memory` allocates."""
 _CODES = {b"%d" % code.value[0]: code for code in grpc.StatusCode}
 _HTTP_CODES = {
     b"400": grpc.StatusCode.INTERNAL,
@@ -209,9 +211,9 @@ class Http2Pipeline:
 def _keep_memory(size: int) -> None:
     """Make glibc reuse the memory of responses of this size, which the caller parses and frees.
 
-    glibc shrinks the heap once its free end exceeds twice the largest block that was ever freed. A
-    response and its value reach that limit, so every call would fault their pages in again. This
-    larger block raises the limit, and costs no memory, because nothing touches its pages.
+    glibc's dynamic trim threshold is twice the size of the largest mapped block that was freed. A
+    response and its value together exceed it, so every call would fault their pages in again.
+    Freeing a larger block raises the threshold. The pages of that block are never touched.
     """
     bytes(min(4 * size, _KEPT_MAX_BYTES))
 
