@@ -94,7 +94,7 @@ def test_a_new_client_compiles_the_methods_of_few_classes(kind):
     program = f"""
 import sys
 def count(event, arguments):
-    if event == "compile" and b"def __hash__" in (arguments[0] or b""):
+    if event == "compile" and arguments[1] == "<string>" and b"def __hash__" in arguments[0]:
         print("class")
 sys.addaudithook(count)
 from kvraft_client import {kind}
