@@ -90,6 +90,8 @@ PUBLISHED: dict[str, dict[str, Any]] = {
         "size": {"seconds": 0.8},
         "rounds": 3,
     },
+    "archive": {"size": {"seconds": 20.0, "pairs": 6, "pair_seconds": 1.5}},
+    "archive-restore": {"case": ["100,000 keys"]},
 }
 """The parts that have a table in README.md, with the options that `--published` gives them."""
 NAMES = (*GROUPS, *PARTS, *TESTS, WORK)
