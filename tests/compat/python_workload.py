@@ -1,11 +1,12 @@
-"""The counterpart of the Go program in failover/ for a released Python client.
+"""The counterpart of the Go program in failover/ for the Python client of any release.
 
-It has the same options, protocol and report, and keeps its keys and its lock under `python/`. It
+It has the same options, protocol and report, and keeps its keys and its lock under `KEY_PREFIX`. It
 fails if a call fails, because this client retries a call safely on another node.
 """
 
 import itertools
 import json
+import os
 import sys
 import time
 from argparse import ArgumentParser
@@ -18,9 +19,10 @@ import kvraft_client
 from kvraft_chaos.machine import wait_until
 from kvraft_client import Client, Entry
 
-PREFIX = "python/watched/"
+ROOT = os.environ["KEY_PREFIX"]
+PREFIX = f"{ROOT}watched/"
 COUNTER_KEY, BLIND_KEY, END_KEY = (PREFIX + name for name in ("counter", "blind", "end"))
-LEASED_KEY, HELD_LOCK = "python/held/key", "python/held/lock"
+LEASED_KEY, HELD_LOCK = f"{ROOT}held/key", f"{ROOT}held/lock"
 WRITERS = 3
 PAUSE_S = 0.1
 BURST_WRITES = 150

@@ -1,4 +1,4 @@
-"""A closed cluster of a release is upgraded under that release's client and clientv3.
+"""A closed cluster of a release is upgraded under its own client, today's client and clientv3.
 
 The nodes are upgraded under a hold, rolled back to the release, and upgraded again.
 """
@@ -16,6 +16,7 @@ from tests.compat.programs import LIMIT_S
 from tests.compat.workloads import Workload, check_watches, check_writes, running
 from tests.harness import tools
 from tests.harness.cluster import Cluster, Node, Tls
+from tests.harness.paths import ROOT
 from tests.harness.releases import BEFORE_SWITCH, LAST_RELEASE, environment_of, folder_of
 from tests.harness.tiers import long_cases
 from tests.harness.waiting import until
@@ -126,24 +127,31 @@ def test_no_write_lease_lock_or_event_is_lost(cluster):
         files = tls_options(cluster.folder, user, "--ca --cert --key")
         return [*files, f"--hold={TTL_S}", cluster.endpoints]
 
-    script = Path(__file__).with_name("python_workload.py")
-    released = environment_of(cluster.release)["PYTHONPATH"]
+    def python(release: str | None, prefix: str):
+        script = Path(__file__).with_name("python_workload.py")
+        path = environment_of(release)["PYTHONPATH"]
+        command = sys.executable, script, *arguments("python")
+        return running(*command, PYTHONPATH=path, KEY_PREFIX=f"python/{prefix}/")
+
     with (
         # The Go program gets two clients, so that its other locks are contended too.
         running(tools.etcd_client("failover"), *arguments("go"), cluster.endpoints) as go,
-        running(sys.executable, script, *arguments("python"), PYTHONPATH=released) as python,
+        python(cluster.release, "released") as released,
+        python(None, "current") as current,
         cluster.client(**root_of(cluster)) as kv,
     ):
-        times = upgrade(cluster, go, python)
+        times = upgrade(cluster, go, released, current)
         # Once this key has expired, so has every lease that was not renewed since the switch.
         kv.put("unrenewed", "", ttl=TTL_S)
         with kv.watch("unrenewed") as watch:
             assert watch.next(LIMIT_S).cause == "expired"
         times.append(time.time())
-        of_go, of_python = go.finish(), python.finish()
+        of_go, of_released, of_current = go.finish(), released.finish(), current.finish()
         assert kv.state_hash().is_equal
 
-    assert Path(of_python["client"]).is_relative_to(folder_of(cluster.release))
-    check("Python client", of_python, times)
+    assert Path(of_released["client"]).is_relative_to(folder_of(cluster.release))
+    assert Path(of_current["client"]).is_relative_to(ROOT / "client")
+    check("released Python client", of_released, times)
+    check("current Python client", of_current, times)
     check("clientv3", of_go, times)
     assert of_go["overlaps"] == []
