@@ -119,6 +119,7 @@ def chaos(operated, out, *options, on=None):
 
 
 @pytest.mark.exclusive
+@pytest.mark.tier("release")
 def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
     operate, certified, tmp_path, progress
 ):

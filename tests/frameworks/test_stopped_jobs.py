@@ -313,6 +313,7 @@ WORKER & wait
         pytest.param(KILLS_ITS_GROUP, SIGINT, {}, [SIGTERM], 0, id="trap with kill 0"),
     ],
 )
+@pytest.mark.tier("release")
 def test_each_descendant_gets_the_signal_once(
     run, other, name, script, number, options, received, status
 ):
@@ -326,6 +327,7 @@ def test_each_descendant_gets_the_signal_once(
 
 @pytest.mark.parametrize("has_terminal", [False, True])
 @pytest.mark.parametrize("kill", [os.kill, os.killpg], ids=["command", "group"])
+@pytest.mark.tier("release")
 def test_a_signal_from_another_sender_is_completed_but_not_repeated(run, kill, has_terminal):
     """For example, `kill %1` in a shell, and `kill 0` in a script."""
     job = run("WORKER; :", has_terminal=has_terminal)
@@ -345,6 +347,7 @@ exit 0
 
 
 @pytest.mark.parametrize("has_terminal", [False, True])
+@pytest.mark.tier("release")
 def test_a_signal_reaches_the_program_of_a_timeout_that_does_not_relay(run, tmp_path, has_terminal):
     (tmp_path / "timeout").write_text(TIMEOUT_THAT_DOES_NOT_RELAY)
     (tmp_path / "timeout").chmod(0o755)
@@ -419,6 +422,7 @@ def test_a_reload_does_not_concern_a_daemon(run):
 
 
 @pytest.mark.parametrize("has_terminal", [False, True])
+@pytest.mark.tier("release")
 def test_the_proc_of_an_outer_namespace_is_translated(run, has_terminal):
     """The shell is process 1, and kvraft's session lies outside the namespace."""
     apart = unshared("--map-root-user", "--pid", "--fork", "--kill-child")

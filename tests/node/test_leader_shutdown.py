@@ -70,6 +70,7 @@ def test_no_forwarded_write_gets_an_unknown_outcome(tmp_path):
     assert "UNKNOWN" not in outcomes, Counter(outcomes)
 
 
+@pytest.mark.tier("release")
 def test_a_stopping_node_that_is_made_leader_again_hands_over_again(tmp_path):
     with Cluster(tmp_path, options=PATIENT) as cluster:
         stopping = cluster.start().leader()

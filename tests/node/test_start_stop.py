@@ -140,6 +140,7 @@ sys.exit(main(sys.argv[2:]))
 
 @pytest.mark.parametrize("opened", ["files", "state"])
 @pytest.mark.parametrize("first", [False, True])
+@pytest.mark.tier("release")
 def test_a_signal_ends_a_node_that_still_opens_its_data(machines, opened, first) -> None:
     """Also a container's first process, for which the system ignores what it does not handle."""
     apart = unshared("--pid", "--fork", "--kill-child") if first else []
@@ -214,6 +215,7 @@ def test_shutdown_does_not_wait_for_the_name_server(machines) -> None:
 
 
 @pytest.mark.parametrize("nohup", [False, True])
+@pytest.mark.tier("release")
 def test_closing_the_terminal_stops_a_node_gracefully_or_not_at_all(machines, nohup) -> None:
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN if nohup else signal.SIG_DFL)
     try:
@@ -242,6 +244,7 @@ def test_a_second_start_starts_only_the_missing_nodes(dev_cluster) -> None:
     assert after[1] not in (None, before[1])
 
 
+@pytest.mark.tier("release")
 def test_two_simultaneous_starts_create_one_cluster(dev_cluster: LocalCluster) -> None:
     with ThreadPoolExecutor(4) as pool:
         tries = [pool.submit(local_cluster.start, dev_cluster) for _ in range(4)]
@@ -252,6 +255,7 @@ def test_two_simultaneous_starts_create_one_cluster(dev_cluster: LocalCluster) -
     wait_until_ready(dev_cluster, started)
 
 
+@pytest.mark.tier("release")
 def test_a_start_that_gives_up_on_stalled_nodes_names_its_time_limit(dev_cluster) -> None:
     nodes = local_cluster.start(dev_cluster)
     for node in nodes:
@@ -263,6 +267,7 @@ def test_a_start_that_gives_up_on_stalled_nodes_names_its_time_limit(dev_cluster
         kill(nodes)
 
 
+@pytest.mark.tier("release")
 def test_two_clusters_on_the_same_ports_are_not_mixed(tmp_path) -> None:
     base = str(free_base_port(3, PORT_STEP))
 
@@ -330,6 +335,7 @@ def test_a_port_used_by_another_program_stops_the_start(dev_cluster: LocalCluste
     assert not dev_cluster.directory.exists()
 
 
+@pytest.mark.tier("release")
 def test_a_failed_start_leaves_usable_nodes_or_none(dev_cluster) -> None:
     start(dev_cluster)  # a cluster begins with all of its members
     for number, left in ((1, [True, False, True]), (0, [False, False, False])):

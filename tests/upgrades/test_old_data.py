@@ -59,6 +59,7 @@ def test_a_majority_serves_and_a_lagging_member_joins_later(tmp_path, release):
         assert_equal_states(cluster, b"new")
 
 
+@pytest.mark.tier("release")
 def test_a_hold_below_the_oldest_version_is_lifted(tmp_path):
     with Cluster(tmp_path, release="0.8") as cluster:
         write(cluster.start(), "old")
@@ -94,6 +95,7 @@ def test_a_rolling_upgrade_is_refused_and_harms_nothing(tmp_path, release):
         assert_equal_states(cluster, b"last")
 
 
+@pytest.mark.tier("release")
 def test_a_cluster_of_0_9_at_the_first_version_is_upgraded_by_a_transfer(tmp_path):
     """Release 0.9 stays at version 2 if the cluster was bootstrapped without a member."""
     with Cluster(tmp_path, release="0.9") as cluster:

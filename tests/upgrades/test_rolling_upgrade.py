@@ -56,6 +56,7 @@ def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, turn):
         traffic.judge(kv)
 
 
+@pytest.mark.tier("release")
 def test_a_disk_replaced_during_an_upgrade_stays_replaced(machines):
     """The leader renews versions in the member table, and must not bring the old disk back."""
     with machines["n1"].client() as kv:

@@ -132,6 +132,7 @@ def begin(machine, *options):
     until(lambda: kvraft("--endpoints", machine.endpoint, "bootstrap", *options).exit_code == 0)
 
 
+@pytest.mark.tier("release")
 def test_the_first_start_survives_a_kill_of_all_at_any_moment(machines):
     everyone = machines.nodes
     for machine in everyone:
@@ -165,6 +166,7 @@ def test_a_backup_on_one_node_restores_a_cluster_without_any_disk(machines):
     assert value(machines["n1"], "money") == b"100"
 
 
+@pytest.mark.tier("release")
 def test_another_backup_for_a_restored_node_is_refused(machines):
     machines.start()
     first, second = (machines.folder / name for name in ("first", "second"))
@@ -221,6 +223,7 @@ def test_restoring_two_nodes_one_by_one_does_not_replace_newer_data(machines):
 
 
 @pytest.mark.parametrize("names", ["n1 n2 n4", "n1 n2 n3 n4 n5"], ids=["renamed", "grown"])
+@pytest.mark.tier("release")
 def test_changed_names_in_peers_change_nothing_and_the_node_says_so(machines, names):
     machines.start()
     until_recorded(machines["n1"])
@@ -244,6 +247,7 @@ def until_recorded(machine):
         until_addresses_recorded(kv)
 
 
+@pytest.mark.tier("release")
 def test_wrong_names_accepted_by_version_0_1_can_be_corrected(machines):
     """That version stored no names; following the advice leads to the wanted ones."""
     machines.start()
@@ -318,6 +322,7 @@ def test_a_copied_cluster_with_one_address_of_production_harms_nothing(machines)
     assert all(machine.is_running for machine in everyone)
 
 
+@pytest.mark.tier("release")
 def test_a_copy_becomes_a_cluster_of_its_own(machines):
     machines.start()
     put(machines["n1"], "k")
@@ -357,6 +362,7 @@ def test_two_processes_with_copies_of_one_disk_are_refused_by_name(machines):
     assert not double.status().quorum_reachable
 
 
+@pytest.mark.tier("release")
 def test_a_member_that_was_revoked_because_of_a_clone_rejoins_by_itself(machines):
     machines.start()
     until_recorded(machines["n1"])  # the upgrade that allows a rotation would wait for n3
@@ -384,6 +390,7 @@ def test_a_member_that_was_revoked_because_of_a_clone_rejoins_by_itself(machines
     assert value(machines["n3"], "k") == b"x"
 
 
+@pytest.mark.tier("release")
 def test_two_new_clusters_that_share_one_wrong_address_both_start(machines):
     everyone = machines.nodes
     others = [machines.add(f"o{name}", name) for name in ("n1", "n2", "n3")]
@@ -456,6 +463,7 @@ def stopped(machines):
 # -- --rejoin in the settings
 
 
+@pytest.mark.tier("release")
 def test_rejoin_can_stay_in_the_settings(machines):
     machines.start()
     put(machines["n1"], "k")

@@ -85,6 +85,7 @@ def test_a_leader_that_is_stopped_hands_over_first(world, nemesis):
     assert healed(world, nemesis)
 
 
+@pytest.mark.tier("release")
 def test_healing_completes_a_stop_in_progress(world, nemesis):
     """Nobody follows A, so handing over would take a second."""
     world.cut_off("A")
@@ -116,6 +117,7 @@ def test_a_full_disk_stops_the_node_and_it_comes_back(world, nemesis):
     assert healed(world, nemesis)
 
 
+@pytest.mark.tier("release")
 def test_leaders_without_room_refuse_writes_for_the_lack_of_space(world, nemesis):
     for name in "ABC":
         nemesis.schedule(fault("disk_full", name, seconds=3.0, amount=49_000.0))
@@ -137,6 +139,7 @@ def test_a_leader_without_room_hands_over_to_a_node_that_has_some(world, nemesis
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.tier("release")
 def test_a_flipped_bit_in_checked_data_is_always_detected(world, nemesis, seed):
     node = world["C"]
     disk_id = node.process.directory.identity.disk_id
@@ -165,6 +168,7 @@ def test_a_damaged_node_rejoins_with_an_empty_disk(world, nemesis):
     assert world["C"].process.directory.identity.disk_id != disk_id
 
 
+@pytest.mark.tier("release")
 def test_a_wiped_node_returns_without_the_rejoin_flag_it_had_before(world, nemesis):
     """Otherwise it would rejoin at once, before the operator acts."""
     nemesis.schedule(fault("wipe_and_rejoin", seconds=0.1))
@@ -176,6 +180,7 @@ def test_a_wiped_node_returns_without_the_rejoin_flag_it_had_before(world, nemes
     assert healed(world, nemesis)
 
 
+@pytest.mark.tier("release")
 def test_a_node_behind_the_truncated_log_gets_a_snapshot(world, nemesis):
     taken = world.shared.counters.get("snapshots", 0)
     nemesis.schedule(fault("snapshot_in_lag", "C", "A", seconds=3.0))
@@ -185,6 +190,7 @@ def test_a_node_behind_the_truncated_log_gets_a_snapshot(world, nemesis):
     assert healed(world, nemesis)
 
 
+@pytest.mark.tier("release")
 def test_a_log_that_was_not_cut_after_a_snapshot_is_detected(world, nemesis):
     """The node restarts after it has received a snapshot."""
     nemesis.schedule(fault("snapshot_in_lag", "C", "A", seconds=3.0, amount=0.2))
@@ -215,6 +221,7 @@ def test_reusing_the_numbers_of_read_requests_is_detected(world, name):
     assert world.violations == ["asks-under-an-old-number"]
 
 
+@pytest.mark.tier("release")
 def test_a_client_may_be_cut_off_from_all_nodes(world, nemesis):
     nemesis.schedule(fault("client_cut", "c1", "A", seconds=4.5))
     world.run(0.1)
@@ -224,6 +231,7 @@ def test_a_client_may_be_cut_off_from_all_nodes(world, nemesis):
     assert not any(link.cut for link in world.front.links.values())
 
 
+@pytest.mark.tier("release")
 def test_a_link_that_is_slow_for_long_is_one_of_many(world, nemesis):
     usual = world.settings.delay
     for seconds, count in ((1.0, 1), (4.0, 2)):

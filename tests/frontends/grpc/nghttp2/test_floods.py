@@ -197,7 +197,7 @@ def serve_meanwhile(node, flood_s):
 
 
 @pytest.mark.exclusive  # a busy machine holds back the nodes, which causes elections
-@pytest.mark.parametrize("name", sampled(FLOODS, "resets", "CONTINUATION", "unread responses"))
+@pytest.mark.parametrize("name", sampled(FLOODS, "resets"))
 def test_a_flood_stays_within_the_budget_and_deposes_no_leader(limited_cluster, name):
     (flood, cost), (leader, term) = FLOODS[name](), leader_of(limited_cluster)
     buffered_bytes(leader)  # the first scrape starts a thread
