@@ -22,6 +22,10 @@ LOG_INTERVAL_S = 15
 """Interval between progress lines if the output is not a terminal."""
 CLEANUP_S = 20
 """Time in which an interrupted part can stop its clusters, before it is killed."""
+PLUGINS = "asyncio timeout hypothesispytest kvraft.pytest_plugin tests.harness.outcomes"
+"""If pytest found the plugins itself, it would rewrite the assertions of their whole packages.
+In a new clone, every part would then rewrite Hypothesis and the server.
+"""
 
 
 class Part:
@@ -82,10 +86,12 @@ def start_pytest(argument: str) -> Part:
         str(Path(sys.executable).with_name("pytest")),
         "-qq",
         "--continue-on-collection-errors",
+        "--disable-plugin-autoload",
+        *(f"-p{plugin}" for plugin in PLUGINS.split()),
+        f"--outcomes={outcomes_of(name)}",
+        f"--junitxml={LOGS / name}.xml",
     ]
-    plugin = ["-p", "tests.harness.outcomes", f"--outcomes={outcomes_of(name)}"]
-    pytest.append(f"--junitxml={LOGS / name}.xml")
-    return Part(name, [*pytest, *plugin, *shlex.split(words)])
+    return Part(name, [*pytest, *shlex.split(words)])
 
 
 def count(parts: Sequence[Part]) -> Counter[str]:

@@ -19,6 +19,8 @@ from kvraft_sim.runtime.randomness import RandomStream
 from tests.harness.tiers import cases_in
 from tests.support.core.archives import Archived, contents
 
+pytestmark = pytest.mark.tier("slow")
+
 
 def two_bases_and_three_logs():
     archived = Archived()

@@ -9,6 +9,8 @@ from kvraft_client._async.leases import Renewals
 from kvraft_client._backends.aio import StrayTasks
 from tests.harness.waiting import eventually
 
+pytestmark = pytest.mark.tier("slow")
+
 
 def others():
     return {each.get_coro().__qualname__ for each in asyncio.all_tasks() - {asyncio.current_task()}}

@@ -10,6 +10,8 @@ import pytest
 from kvraft_client._frozen import Frozen
 from tests.harness.commands import run_python
 
+pytestmark = pytest.mark.tier("slow")
+
 
 class Deferred(Frozen):
     name: str

@@ -19,8 +19,9 @@ from kvraft_client import (
 )
 from tests.harness.waiting import eventually, until
 
+pytestmark = pytest.mark.tier("slow")
 
-@pytest.mark.tier("slow")
+
 def test_many_threads_share_one_client(start):
     nodes = start(3)
     with Client([node.endpoint for node in nodes]) as kv, ThreadPoolExecutor(8) as pool:

@@ -14,6 +14,8 @@ import pytest
 from kvraft_client import AsyncClient, Client, LockLost
 from tests.harness.waiting import until
 
+pytestmark = pytest.mark.tier("slow")
+
 
 @pytest.mark.usefixtures("patient_close")
 def test_an_unreferenced_client_is_closed(start):

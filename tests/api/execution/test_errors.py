@@ -17,7 +17,7 @@ from kvraft.replica.outcomes import Answer, RequestFailure
 from kvraft.v1 import kv_pb2
 from tests.support.nodes.grpc_wire import Wire, failing
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.tier("slow"), pytest.mark.asyncio]
 
 REFUSALS = [
     (Reason.INVALID, StatusCode.INVALID_ARGUMENT),
@@ -93,7 +93,6 @@ async def test_each_reason_is_in_the_table() -> None:
     assert {row[0] for row in REFUSALS} | {row[0] for row in DENIALS} | {ENDED} == set(Reason)
 
 
-@pytest.mark.tier("slow")
 @pytest.mark.parametrize(("reason", "code"), REFUSALS)
 async def test_a_refusal_of_the_state_machine(wire: Wire, reason, code) -> None:
     wire.node.script = [Answer(Refused(reason, "because of it"), 1, 1)]

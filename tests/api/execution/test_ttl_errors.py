@@ -5,6 +5,8 @@ import pytest
 from kvraft_client import Client, InvalidRequest, operations
 from kvraft_client.testing import MemoryStore
 
+pytestmark = pytest.mark.tier("slow")
+
 DAY_S = 86_400
 CALLS = {
     "put": lambda kv, ttl: kv.put("k", "v", ttl=ttl),

@@ -15,7 +15,7 @@ from kvraft.replica.outcomes import BarrierDone, RequestFailure
 from tests.support.core.states import alter
 from tests.support.nodes.grpc_wire import Wire, failure_of
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.tier("slow"), pytest.mark.asyncio]
 
 KV = "kvraft.v1.KVService"
 SERVING = health_pb2.HealthCheckResponse.SERVING

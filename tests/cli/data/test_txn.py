@@ -6,6 +6,8 @@ import pytest
 
 from kvraft.v1 import kv_pb2
 
+pytestmark = pytest.mark.tier("slow")
+
 TAKE = (
     "txn", "--if", 'value("seat/1") = "free"',
     "--then", "put seat/1 alice", "--then", "update sold 'value += 1'", "--then", "get seat/1",

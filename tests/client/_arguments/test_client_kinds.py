@@ -11,6 +11,8 @@ from kvraft_client import AsyncClient, Client, recipes
 from kvraft_client.idempotency import AsyncRuns, Runs
 from kvraft_client.testing import MemoryStore
 
+pytestmark = pytest.mark.tier("slow")
+
 
 def handle(*_):
     raise AssertionError("no handler may run")

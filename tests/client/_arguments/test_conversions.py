@@ -9,6 +9,8 @@ import pytest
 import kvraft_client
 from kvraft_client import Client, conditions
 
+pytestmark = pytest.mark.tier("slow")
+
 
 @pytest.fixture
 def kv(store):

@@ -14,6 +14,8 @@ from kvraft_client._arguments.conversions import plain_int, plain_seconds, shown
 from kvraft_client._wire.requests import action_protos, condition_proto, identity_proto
 from kvraft_client.conditions import json, mod_revision, number
 
+pytestmark = pytest.mark.tier("slow")
+
 
 class Int64:
     """As numpy's: no int, but converts to one, and compares with any."""

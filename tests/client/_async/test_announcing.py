@@ -9,6 +9,8 @@ import pytest
 from kvraft_client import AsyncClient, Client, FenceRequired, InvalidRequest
 from tests.harness.waiting import eventually, until
 
+pytestmark = pytest.mark.tier("slow")
+
 
 def test_a_key_lives_as_long_as_its_block(kv):
     with kv.announce("workers/7", "up", ttl=10.0) as me:

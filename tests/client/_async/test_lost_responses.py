@@ -26,6 +26,8 @@ from kvraft_client.testing import MemoryStore
 from tests.support.client.fake_node import bare, lost
 from tests.support.client.fixtures import connect_on_both_streams
 
+pytestmark = pytest.mark.tier("slow")
+
 connect = connect_on_both_streams("slow")
 LOST = lost(bare(grpc.StatusCode.UNAVAILABLE))
 FALSE = version("k") == 7

@@ -14,6 +14,8 @@ from kvraft_client import AsyncClient, Client, LockLost, NoSpace, OutcomeUnknown
 from kvraft_client.recipes import DailyJob
 from tests.support.processes.command_line import kvraft
 
+pytestmark = pytest.mark.tier("slow")
+
 RECORD = "kvraft/once/pay/may"
 
 
@@ -56,7 +58,6 @@ def test_both_responses_are_lost(store, kv):
     assert (state(kv), kv.metrics().unknown) == ("done", 2)
 
 
-@pytest.mark.tier("slow")
 def test_both_responses_of_a_task_are_lost(store):
     async def main():
         async with AsyncClient(store.endpoints) as kv:

@@ -24,6 +24,8 @@ from tests.harness.waiting import eventually, until
 from tests.support.client.fake_node import deny
 from tests.support.client.locked_changes import increment
 
+pytestmark = pytest.mark.tier("slow")
+
 
 @pytest.fixture(autouse=True)
 def _steady(monkeypatch):

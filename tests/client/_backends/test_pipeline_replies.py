@@ -18,6 +18,8 @@ from kvraft_client._wire.pipeline import (
 from tests.harness.waiting import until
 from tests.support.client.fake_node import NO_QUORUM
 
+pytestmark = pytest.mark.tier("slow")
+
 QUEUED = lock_pb2.AcquireResponse(queued=lock_pb2.Queued(place=1))
 GRANTED = lock_pb2.AcquireResponse(granted=lock_pb2.Granted(place=1))
 

@@ -22,6 +22,8 @@ from kvraft_client._config.metadata import metadata_of
 from tests.harness.waiting import until
 from tests.support.nodes.access_node import TIMEOUT_S, closed_node, open_node  # noqa: F401 - fixtures
 
+pytestmark = pytest.mark.tier("slow")
+
 SECRET = "kvr_" + "5ec2e7" * 10
 ELSEWHERE = "db1.invalid:4379"
 """Only configured, never dialled."""
@@ -40,7 +42,6 @@ def token(node):
 # -- Sources
 
 
-@pytest.mark.tier("slow")
 def test_every_source_identifies_the_user(node, token, tmp_path, monkeypatch):
     node.admin.access.set_password("shop", "pass word ")
     (token_file := tmp_path / "token").write_text(f"\ufeff{token}\r\n")
@@ -80,7 +81,6 @@ def test_a_mistake_is_refused_without_repeating_the_secret(given, words):
     assert SECRET not in "".join(traceback.format_exception(caught.value))
 
 
-@pytest.mark.tier("slow")
 def test_no_secret_is_in_a_repr_an_error_or_a_log(node, token, caplog):
     caplog.set_level(logging.DEBUG)
     made = node.admin.access.create_token("shop")
@@ -195,7 +195,6 @@ def test_a_watch_raises_when_its_token_is_revoked(node, token):
             next(watch)
 
 
-@pytest.mark.tier("slow")
 def test_a_refused_lease_is_lost_in_time_and_spares_its_batch(node, caplog):
     clock = node.store.now
     kv = node.client(token=node.user("jobs", "lock a", "lock b"), clock=clock)

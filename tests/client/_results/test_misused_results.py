@@ -45,6 +45,8 @@ from kvraft_client.recipes import (
     TokenPool,
 )
 
+pytestmark = pytest.mark.tier("slow")
+
 
 def entry(value):
     return Entry(b"k", value, 1, 2, 2)

@@ -19,6 +19,8 @@ from kvraft_client.conditions import value
 from kvraft_client.recipes import Saga, Step
 from tests.support.client.fake_node import bare, lost
 
+pytestmark = pytest.mark.tier("slow")
+
 LOST = lost(bare(grpc.StatusCode.UNAVAILABLE))
 
 

@@ -16,6 +16,8 @@ from kvraft_sim.cluster.world import World
 from kvraft_sim.schedules.scripting import ledger, process
 from tests.support.consensus.engines import hear, status, write, write_at_once
 
+pytestmark = pytest.mark.tier("slow")
+
 TIMING = Timing(tick_ms=1)
 SOON = TIMING.commit_notice_ms / 1000
 DELAY = 0.0005

@@ -9,6 +9,8 @@ from kvraft.storage.errors import DiskFailed
 from kvraft_sim.cluster.node import Settings
 from kvraft_sim.cluster.world import World
 
+pytestmark = pytest.mark.tier("slow")
+
 PLAIN = Settings()
 EVICTING = replace(PLAIN, flow=replace(PLAIN.flow, log_tail_bytes=0))
 SNAPSHOTS = replace(EVICTING, snapshot_every=10)

@@ -14,6 +14,8 @@ from kvraft_sim.schedules.guards import without
 from kvraft_sim.schedules.scripting import arrivals, decoded, inject
 from kvraft_sim.schedules.slow_nodes import LONG_TIMEOUT, SMALL_QUEUES, keep_writing, slow_down
 
+pytestmark = pytest.mark.tier("slow")
+
 
 @pytest.fixture
 def world(request):
@@ -110,7 +112,6 @@ def test_a_deposed_leader_on_a_fast_disk_has_its_usual_timeout(world):
     world.until(lambda: world.leads("A"), 1.2)
 
 
-@pytest.mark.tier("slow")
 def test_a_hung_leader_hands_over_although_it_reaches_only_one_follower(world):
     world.cut("A", "C")
     world["A"].speed.hangs = True
@@ -137,7 +138,6 @@ def test_a_leader_that_cannot_replicate_hands_over(world):
     assert keep_writing(world, 3.0)[-1].acknowledged
 
 
-@pytest.mark.tier("slow")
 @with_settings(Settings(replica=True))
 def test_cluster_time_stands_still_while_all_disks_hang(world):
     def cluster_time_ms():
@@ -161,7 +161,6 @@ def test_an_entry_that_is_larger_than_the_bounds_fits(world):
     world.until(lambda: all(each.acknowledged for each in writes) and world.converged(), 1.0)
 
 
-@pytest.mark.tier("slow")
 @with_settings(SMALL_QUEUES)
 def test_a_slow_follower_is_sent_each_entry_once(world):
     slow_down(world, "C", 0.5)
@@ -206,7 +205,6 @@ def test_a_follower_takes_a_long_log_that_cannot_commit_without_it(world):
     world.until(lambda: check_queues(world) or len(world["C"].applied) == 100)
 
 
-@pytest.mark.tier("slow")
 @with_settings(Settings(replica=True, flow=replace(Settings().flow, apply_batch=1)))
 def test_a_node_with_a_complete_log_reports_that_it_lags_in_applying(world):
     def lagging():

@@ -9,6 +9,8 @@ from kvraft.replica.limits import ReplicaLimits
 from kvraft.replica.outcomes import Answer
 from kvraft.replica.writes.catch_up import LOG_BYTES, log_room
 
+pytestmark = pytest.mark.tier("slow")
+
 MIB = 1 << 20
 PUT = Put(b"k", b"v" * 10_000)
 POLLS_PER_S = 50

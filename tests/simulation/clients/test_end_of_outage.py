@@ -10,6 +10,8 @@ from kvraft_client import AlreadyHeld, AsyncClient, LockTimeout
 from kvraft_client.recipes import AsyncPartitions
 from tests.support.client.simulated_cluster import shipped_cluster
 
+pytestmark = pytest.mark.tier("slow")
+
 TIMEOUT_S = 1.0
 
 
@@ -53,7 +55,6 @@ def test_many_blocks_end_within_one_timeout_and_are_cleaned_up_later(cluster, en
     assert cluster.result(process.begin(left_over)) == []
 
 
-@pytest.mark.tier("slow")
 def test_a_revocation_that_the_shared_deadline_cuts_short_continues_in_the_background(cluster):
     process, kv = cluster.connect(timeout=2.0)
     stack = AsyncExitStack()
@@ -89,7 +90,6 @@ async def left_behind(cluster, process, **options):
     return process.client(AsyncClient)
 
 
-@pytest.mark.tier("slow")
 def test_the_default_owner_waits_for_a_lock_that_it_has_left_behind(cluster):
     process, _ = cluster.connect()
 
@@ -107,7 +107,6 @@ def test_the_default_owner_waits_for_a_lock_that_it_has_left_behind(cluster):
     cluster.result(process.begin(main))
 
 
-@pytest.mark.tier("slow")
 def test_a_wait_for_a_leftover_slows_down_to_one_request_a_second(cluster):
     process, _ = cluster.connect()
 
@@ -121,7 +120,6 @@ def test_a_wait_for_a_leftover_slows_down_to_one_request_a_second(cluster):
     cluster.result(process.begin(main))
 
 
-@pytest.mark.tier("slow")
 @pytest.mark.parametrize("releases", [False, True], ids=["kept", "released too late"])
 def test_a_lock_on_a_lease_that_the_process_still_renews_is_no_leftover(cluster, releases):
     process, kv = cluster.connect(kind=AsyncClient)

@@ -14,6 +14,8 @@ from kvraft_sim.mutants import MUTANTS
 from kvraft_sim.runtime.randomness import RandomStream
 from tests.support.client.simulated_cluster import put, shipped_cluster, watching
 
+pytestmark = pytest.mark.tier("slow")
+
 
 @pytest.fixture
 def cluster():
@@ -34,7 +36,6 @@ def streams(monkeypatch):
     return opened
 
 
-@pytest.mark.tier("slow")
 @pytest.mark.parametrize("of_leader", [True, False], ids=["leader", "follower"])
 @pytest.mark.parametrize("fault", SILENCES)
 def test_every_client_is_served_soon_after_the_election(cluster, fault, of_leader):
@@ -106,7 +107,6 @@ def test_a_slow_connection_is_used_while_the_next_endpoint_is_tried(cluster):
     assert cluster.result(process.begin(lambda: kv.get("k"))) is None
 
 
-@pytest.mark.tier("slow")
 def test_a_watch_leaves_a_node_that_only_this_client_cannot_reach_but_not_twice_in_a_row(cluster):
     process, kv = cluster.connect()
     watch, seen = watching(cluster, process, kv)
@@ -121,7 +121,6 @@ def test_a_watch_leaves_a_node_that_only_this_client_cannot_reach_but_not_twice_
     assert seen == [b"first"]
 
 
-@pytest.mark.tier("slow")
 def test_a_write_without_a_request_id_keeps_its_timeout_while_the_watch_leaves(cluster, streams):
     process, kv = cluster.connect(exactly_once=False)
     _, seen = watching(cluster, process, kv)
@@ -145,7 +144,6 @@ def test_the_status_of_a_silent_node_is_a_timeout(cluster):
     assert frozen.error.startswith("DEADLINE_EXCEEDED")
 
 
-@pytest.mark.tier("slow")
 def test_a_node_without_a_quorum_still_says_so(cluster):
     process, kv = cluster.connect()
     put(cluster, process, kv)
@@ -182,7 +180,6 @@ def distant_client(world):
         link.delay = (0.2, 0.25)
 
 
-@pytest.mark.tier("slow")
 @pytest.mark.parametrize(
     "slow_down", [slow_disks, slow_disk_of_the_leader, distant_nodes, distant_client]
 )

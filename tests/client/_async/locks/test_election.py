@@ -20,6 +20,8 @@ from kvraft_client import (
 )
 from tests.support.client.fake_node import deny
 
+pytestmark = pytest.mark.tier("slow")
+
 STALE = deny(grpc.StatusCode.FAILED_PRECONDITION, "STALE_FENCE")
 SCHEDULER = b"kvraft/leader/scheduler"
 

@@ -20,6 +20,8 @@ from kvraft_client._text.syntax import format_condition, parse_condition
 from kvraft_client._wire.fences import fences_of
 from tests.support.client.fake_node import deny
 
+pytestmark = pytest.mark.tier("slow")
+
 STALE = deny(grpc.StatusCode.FAILED_PRECONDITION, "STALE_FENCE")
 
 

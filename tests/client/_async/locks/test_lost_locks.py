@@ -23,6 +23,8 @@ from tests.harness.waiting import own_time, until
 from tests.support.client.fake_node import NO_QUORUM, bare, deny
 from tests.support.client.moved_clock import Clock
 
+pytestmark = pytest.mark.tier("slow")
+
 BROKEN = bare(grpc.StatusCode.UNAVAILABLE)
 
 

@@ -15,6 +15,8 @@ from tests.harness.waiting import until
 from tests.support.client.fake_node import NO_QUORUM, bare
 from tests.support.client.moved_clock import Clock
 
+pytestmark = pytest.mark.tier("slow")
+
 BROKEN = bare(grpc.StatusCode.UNAVAILABLE)
 
 

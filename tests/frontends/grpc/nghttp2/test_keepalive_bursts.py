@@ -11,7 +11,7 @@ from kvraft.v1 import lease_pb2
 from tests.support.net import raw_http2 as h2
 from tests.support.nodes.closed_node import bearer, closed_node
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.tier("slow"), pytest.mark.asyncio]
 
 ETCD, OWN = "/etcdserverpb.Lease/LeaseKeepAlive", "/kvraft.v1.LeaseService/KeepAlive"
 

@@ -18,7 +18,7 @@ from tests.support.net import raw_http2
 from tests.support.net.raw_http2 import RawClient, data, message
 from tests.support.nodes.closed_node import PIPELINE, RECOVERY_TOKEN, bearer, closed_node, token
 
-pytestmark = pytest.mark.asyncio
+pytestmark = [pytest.mark.tier("slow"), pytest.mark.asyncio]
 
 call, headers = (partial(each, te="trailers") for each in (raw_http2.call, raw_http2.headers))
 ROOM = 8
