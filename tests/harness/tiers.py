@@ -45,10 +45,11 @@ def sampled(values: Collection[object], *in_ci: object) -> list[object]:
 
 
 def tier_of(item: pytest.Item) -> str:
-    """Return a test's tier. Its own marker, or that of its parameter, overrides its module's."""
+    """Return a test's tier. A case's marker overrides its test's, which overrides its module's."""
     if item.get_closest_marker("long"):
         return "soak"
-    if marker := item.get_closest_marker("tier"):
+    own = [it for it in item.own_markers if it.name == "tier"]  # the case's markers come last
+    if marker := own[-1] if own else item.get_closest_marker("tier"):
         if marker.args not in {(tier,) for tier in TIERS if tier != "soak"}:
             raise pytest.UsageError(
                 f"{item.nodeid} has the invalid marker tier{marker.args}: "

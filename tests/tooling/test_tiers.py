@@ -25,6 +25,9 @@ SAMPLES = {
 def test_fast(): pass
 @pytest.mark.tier("slow")
 def test_moved(): pass
+@pytest.mark.tier("slow")
+@pytest.mark.parametrize("case", cases_in("release", ["costly"]))
+def test_later(case): pass
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [1, 2])
 def test_long(seed): pass
@@ -85,13 +88,13 @@ def collect(tmp_path):
         ("", "fast early"),
         ("-k fast", "fast"),
         ("--tier slow", "moved mixed[kept] run"),
-        ("--tier release", "release"),
+        ("--tier release", "release later[costly]"),
         ("--tier soak", LONG),
         ("-m long", LONG),
         ("-m 'not long'", "fast early"),
         ("chaos", "early run"),
-        ("tests/core/test_a.py", "fast moved"),
-        ("tests/core -m 'not exclusive'", "fast moved"),
+        ("tests/core/test_a.py", "fast moved later[costly]"),
+        ("tests/core -m 'not exclusive'", "fast moved later[costly]"),
         ("tests/core/test_a.py::test_long", "long[1] long[2]"),
         ("tests/core/test_a.py::test_long[2] tests/compat", "long[2] release mixed[kept]"),
     ],
