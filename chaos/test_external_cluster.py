@@ -179,6 +179,7 @@ def test_a_closed_cluster_is_tested_with_a_password_and_without_lock_rights(oper
     assert "Lease.KeepAlive" not in note
 
 
+@pytest.mark.tier("release")
 def test_nodes_that_read_locally_are_found(operate, tmp_path):
     operated = operate(LOCAL_READS)
     done = chaos(operated, tmp_path / "run", "--negative=local-reads")

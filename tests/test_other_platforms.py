@@ -138,6 +138,7 @@ def test_a_stale_pid_file_on_macos_stops_no_other_process(tmp_path):
 
 
 @pytest.mark.parametrize("in_memory", [False, True])
+@pytest.mark.tier("release")
 def test_the_client_and_its_integrations_work(system, in_memory):
     system.environment["KVRAFT_TEST_LIBRARIES"] = "apscheduler.schedulers.base celery.beat"
     if in_memory:
@@ -148,6 +149,7 @@ def test_the_client_and_its_integrations_work(system, in_memory):
     assert "revision" in system.kvraft("snapshot", "check", "backup")
 
 
+@pytest.mark.tier("release")
 def test_the_client_commands_work(system):
     key = f"{system.environment['KVRAFT_TEST_SYSTEM']}/日本"
     assert "snapshot" in system.kvraft("--help")

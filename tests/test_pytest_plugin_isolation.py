@@ -8,7 +8,7 @@ from tests.harness.cluster import Cluster, Tls
 from tests.harness.commands import run_python
 from tests.support.net.certificate_files import certificates
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 TESTS = """
 import asyncio, os, subprocess, sys
@@ -85,7 +85,6 @@ def run_tests(tmp_path):
     return run
 
 
-@pytest.mark.tier("release")
 def test_the_shells_cluster_with_tls_and_a_token_is_untouched(run_tests, tmp_path):
     files = certificates(tmp_path)
     real = Cluster(tmp_path / "real", 1, tls=Tls(**files), options=["--cluster", "shop"])

@@ -36,6 +36,7 @@ def test_a_program_loads_only_the_client_that_it_uses(used, unused):
 
 
 @pytest.mark.parametrize("kind", ["Client", "AsyncClient"])
+@pytest.mark.tier("release")
 def test_no_method_of_a_client_needs_an_import(tmp_path, kind):
     with Cluster(tmp_path, size=1) as cluster:
         program = ROOT / "tests/support/client/without_imports.py"
@@ -49,6 +50,7 @@ def test_no_method_of_a_client_needs_an_import(tmp_path, kind):
     assert {"Lock.release", "Lease.check", "Once.stale", "Watch.next"} <= succeeded
 
 
+@pytest.mark.tier("release")
 def test_an_async_client_renews_for_a_blocked_loop_without_the_socket_stream(tmp_path):
     program = """
 import asyncio, os, sys, time

@@ -249,6 +249,7 @@ def test_a_programs_settings_are_reset_for_each_test(kvraft_store, colour):
     assert OF_A_PROGRAM.refresh() == {"colour": colour}
 
 
+@pytest.mark.tier("release")
 def test_a_cluster_that_is_down_holds_up_no_other_reader(settings, closed_port):
     down = Settings("shop/", endpoints=closed_port)
     with ThreadPoolExecutor() as pool:

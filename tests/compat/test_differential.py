@@ -165,6 +165,7 @@ def test_comparisons_see_the_state_before_a_transaction_and_reads_see_its_writes
     pair.call(txn([delete, DeleteRangeRequest(**ALL_KEYS, prev_kv=True), READ_ALL]))
 
 
+@pytest.mark.tier("release")
 def test_an_expired_lease_deletes_its_keys_at_one_revision(pair):
     pair.watch(**ALL_KEYS, prev_kv=True)
     pair.call(LeaseGrantRequest(ID=LEASE + 1, TTL=5))  # without keys, it takes no revision

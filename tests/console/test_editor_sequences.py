@@ -33,7 +33,6 @@ def play(visitor, seeds):
     return {*seen}
 
 
-@pytest.mark.tier("slow")
 def test_a_few_sequences(visitor):
     assert play(visitor, range(IN_CI)) >= {"saved", "not saved"}
 

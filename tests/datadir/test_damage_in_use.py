@@ -330,6 +330,7 @@ def test_old_segments_stay_until_what_is_copied_from_them_is_durable(scrubbed):
 
 
 @pytest.mark.usefixtures("_whole_runs")
+@pytest.mark.tier("release")
 def test_a_run_with_damage_heals_files_and_sets_a_disk_aside():
     run = run_seed(SEED, workload=DAMAGE)
 

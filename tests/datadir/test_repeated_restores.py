@@ -9,7 +9,7 @@ from tests.harness.releases import RELEASES
 from tests.harness.waiting import until
 from tests.support.processes.command_line import kvraft
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 
 def work(cluster, backup=None):
@@ -27,7 +27,7 @@ def assert_increasing(issued):
         assert column[-1] < 10**15
 
 
-@pytest.mark.parametrize("size", [1, pytest.param(3, marks=pytest.mark.tier("release"))])
+@pytest.mark.parametrize("size", [1, 3])
 def test_no_sequence_of_restores_repeats_a_number(tmp_path, size):
     """The original's backup is restored twice, and so is a restored cluster's newer backup."""
     older, newer = tmp_path / "older", tmp_path / "newer"
@@ -41,7 +41,6 @@ def test_no_sequence_of_restores_repeats_a_number(tmp_path, size):
     assert_increasing(issued)
 
 
-@pytest.mark.tier("release")
 @pytest.mark.parametrize("release", RELEASES)
 def test_the_backup_of_each_release_can_be_restored_twice(tmp_path, release):
     with Cluster(release=release) as cluster:
@@ -68,7 +67,6 @@ def test_an_old_backup_is_upgraded_with_a_member_that_starts_empty(old_backup):
         assert min(work(cluster)) > 100 * REVISION_LEAP
 
 
-@pytest.mark.tier("release")
 def test_without_a_voter_an_old_backup_gets_its_numbers_from_the_clock(old_backup):
     with Cluster() as cluster:
         present = cluster.of("n1 n2")

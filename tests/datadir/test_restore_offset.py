@@ -12,7 +12,7 @@ from tests.harness.cluster import Cluster
 from tests.support.core.backup_files import backup_of
 from tests.support.core.states import MEMBERS, apply, upgraded
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 YEAR_S = 365 * 86_400
 

@@ -66,6 +66,7 @@ def test_certificates_are_renewed_once_under_the_same_ca(issued, days, is_due):
     certificates.check(project.read("client-tls"), project.read("peer-tls"), "n1")
 
 
+@pytest.mark.tier("release")
 def test_the_certificates_of_release_0_5_are_renewed_when_due(tmp_path, monkeypatch):
     code = (
         "from pathlib import Path; from kvraft.cli.deploy.compose import Compose; "

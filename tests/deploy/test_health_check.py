@@ -78,6 +78,7 @@ def test_a_check_of_a_node_with_tls_logs_nothing_and_takes_little_time(tmp_path,
         assert "Traceback" not in node.log
 
 
+@pytest.mark.tier("release")
 def test_the_check_finds_a_node_below_an_init_process(tmp_path):
     """A shell is PID 1, and its script stands for Docker's checks."""
     apart = unshared("--map-root-user", "--pid", "--kill-child", "--mount-proc")

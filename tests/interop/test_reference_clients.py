@@ -411,6 +411,7 @@ def test_a_replayed_rejection_settles_the_outcome(client, relay, key):
     assert (error.reason, error.is_unknown) == ("WRONG_TYPE", False)
 
 
+@pytest.mark.tier("release")
 def test_a_timeout_after_a_lost_response_is_unknown(client, relay, key):
     await_loss = lose_the_next_response(relay, key)
     call = client.start(increment(key), timeout_s=2)

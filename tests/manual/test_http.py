@@ -59,6 +59,7 @@ def nodes(tmp_path):
         yield reader.cluster.nodes
 
 
+@pytest.mark.tier("release")
 def test_every_line_of_the_manual_works_after_make_up(nodes):
     lines, variables = shown("docs/http.md"), dict(os.environ)
     run("curl -X PUT -d free 'localhost:4381/v1/kv/seat?ttl=1h'", nodes[0], variables)
@@ -70,6 +71,7 @@ def test_every_line_of_the_manual_works_after_make_up(nodes):
             assert json.loads(told)["ttlMs"] == json.loads(variables["GRANT"])["ttlMs"]
 
 
+@pytest.mark.tier("release")
 def test_a_node_starts_although_its_http_port_is_in_use(dev_cluster):
     first, second, _ = dev_cluster.nodes
     host, _, port = first.http.rpartition(":")

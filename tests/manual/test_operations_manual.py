@@ -25,7 +25,6 @@ from tests.harness.cluster import Cluster
 from tests.harness.commands import captured
 from tests.harness.paths import ROOT
 from tests.harness.releases import LAST_RELEASE, environment_of, python_of
-from tests.harness.tiers import sampled
 from tests.harness.waiting import LIMIT_S, be_patient, until
 from tests.support.manual.guide import Page, mutual_tls_settings
 from tests.support.processes.command_line import kvraft
@@ -262,6 +261,7 @@ def contradict(data):
         found.facts.save(replace(found.facts.metadata, stopped="n1 has another history"))
 
 
+@pytest.mark.tier("release")
 def test_backups_of_a_cluster_a_node_a_directory_and_a_copy_are_restored(site):
     site.start()
     site.begin()
@@ -289,6 +289,7 @@ def test_backups_of_a_cluster_a_node_a_directory_and_a_copy_are_restored(site):
     assert "v" in site.done("kvraft get k")
 
 
+@pytest.mark.tier("release")
 def test_a_store_of_one_node_goes_on_as_three_from_its_backup(site):
     single = f"{SINGLE.replace('kvraft-data', '/var/lib/kvraft')} --listen 10.0.0.1:4379"
     site.start("1", single)
@@ -435,6 +436,7 @@ def test_the_state_before_a_command_that_crashes_all_nodes_is_restored(site):
     assert site.run("kvraft get bad")[0] == 2
 
 
+@pytest.mark.tier("release")
 def test_a_node_moves_with_its_disk_and_no_other_one_is_restarted(site):
     site.start()
     site.begin()
@@ -570,6 +572,7 @@ def test_the_certificate_script_never_overwrites_a_ca(tmp_path, away):
     assert contents("n1.pem") != certificate
 
 
+@pytest.mark.tier("release")
 def test_tls_with_the_certificates_that_the_page_makes(site):
     site.done(CERTIFICATES.replace("10.0.0.$n", "127.0.0.1"))
     for number in "123":
@@ -626,7 +629,7 @@ def test_systemd_finds_no_mistake_in_the_unit(tmp_path):
 
 @pytest.mark.parametrize(
     "source",
-    sampled([FROM_CHECKOUT, FROM_WHEEL, FROM_GIT], FROM_CHECKOUT),
+    [FROM_CHECKOUT, FROM_WHEEL, FROM_GIT],
     ids=["checkout", "wheel", "git"],
 )
 @pytest.mark.tier("release")

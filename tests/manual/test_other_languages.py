@@ -61,6 +61,7 @@ def answered(method, request):
                 raise
 
 
+@pytest.mark.tier("release")
 def test_a_count_is_exact_though_the_leader_is_killed(cluster: Cluster, channel) -> None:
     keys = kv_pb2_grpc.KVServiceStub(channel)
     status = cluster_pb2_grpc.ClusterServiceStub(channel).Status

@@ -31,6 +31,7 @@ def load(monkeypatch):
     return modules
 
 
+@pytest.mark.tier("release")
 def test_the_race_finder_accepts_the_handler(load):
     load(FILES["payments.py"]).test_no_overdraft()
 

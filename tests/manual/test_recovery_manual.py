@@ -46,6 +46,7 @@ def values_of(kv):
     return {each.key: each.value for each in kv.list("")}
 
 
+@pytest.mark.tier("release")
 def test_a_local_cluster_is_started_backed_up_and_restored(dev_cluster, tmp_path):
     start, status, stop = Page("install.md").take("Local cluster")[0].splitlines()
     port = dev_cluster.nodes[0].endpoint.rpartition(":")[2]
@@ -61,6 +62,7 @@ def test_a_local_cluster_is_started_backed_up_and_restored(dev_cluster, tmp_path
     assert [node.pid() for node in dev_cluster.nodes] == [None] * 3
 
 
+@pytest.mark.tier("release")
 def test_volume_snapshots_of_different_ages_are_combined_and_restored(tmp_path):
     volumes = tmp_path / "volumes"
     with Cluster(tmp_path, 3) as cluster:

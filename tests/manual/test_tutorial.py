@@ -3,16 +3,15 @@
 import pytest
 
 from tests.harness.paths import ROOT
-from tests.harness.tiers import sampled
 from tests.support.manual.reader import new_reader, section
 from tests.support.processes.dev_clusters import TOXIPROXY_SERVERS, choosing
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 PAGE = "docs/tutorial.md"
 
 
-@pytest.mark.parametrize("server", sampled(TOXIPROXY_SERVERS, "embedded"))
+@pytest.mark.parametrize("server", TOXIPROXY_SERVERS)
 def test_the_tutorial_does_what_it_says(tmp_path, server):
     partition = section(PAGE, "6. Run a partition test")  # test_readme_examples.py checks it
     with new_reader(tmp_path) as reader:

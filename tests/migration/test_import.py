@@ -281,6 +281,7 @@ def test_an_interrupted_import_is_finished_later(run, source, target, after_writ
 
 
 @pytest.mark.parametrize("is_repeated", [pytest.param(False, marks=pytest.mark.long), True])
+@pytest.mark.tier("release")
 def test_an_import_that_is_killed_after_any_write_is_finished_later(monkeypatch, is_repeated):
     monkeypatch.setattr(copying, "IMPORTED_AT_ONCE", 2)
     monkeypatch.setattr(Connection, "requires_logins", lambda _: True)

@@ -152,6 +152,7 @@ async def call_raw(
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.tier("release")
 async def test_random_bytes_as_requests_are_refused_or_answered(wire: Wire, seed: int) -> None:
     """Most of them are malformed; a valid one is answered."""
     chance = random.Random(seed)

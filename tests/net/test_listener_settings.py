@@ -41,6 +41,7 @@ def curl(url, *flags, files=None):
 
 @needs_curl
 @pytest.mark.parametrize("scheme", ["http", "https"])
+@pytest.mark.tier("release")
 def test_the_client_port_serves_http_with_the_same_routes_and_checks(site, scheme):
     files = site.issue("alice") if scheme == "https" else {}
     site.start_single(*ports(site.node), *(site.tls if files else ()))

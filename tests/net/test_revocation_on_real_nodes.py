@@ -13,7 +13,7 @@ from tests.support.manual.guide import Page, Shell, mutual_tls_settings
 from tests.support.net.listeners import PROBE, context_of, dial
 from tests.support.net.revocation_lists import crl
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 
 def is_served(connection):

@@ -38,6 +38,7 @@ def path(failure, tmp_path):
     return failure_file.save(failure, tmp_path / "found")
 
 
+@pytest.mark.tier("release")
 def test_a_failure_survives_saving_and_loading(failure, path):
     assert failure_file.load(path) == failure
     assert path.name == f"{MUTANT}-{failure.seed}.json"
@@ -95,6 +96,7 @@ def test_a_missing_older_release_is_refused_with_its_name(path, tmp_path, capsys
 
 
 @pytest.mark.usefixtures("_remembered")
+@pytest.mark.tier("release")
 def test_a_different_trace_with_the_same_code_is_reported(path, capsys):
     content = json.loads(path.read_text())
     content["shrunk_trace"] += 1

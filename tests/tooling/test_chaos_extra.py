@@ -14,7 +14,7 @@ from tests.harness.commands import combined
 from tests.harness.dependencies import INSTALL
 from tests.harness.paths import ROOT
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 IMPORT_ALL = """
 import importlib, pkgutil, sys, kvraft_chaos
@@ -59,7 +59,6 @@ def python(tmp_path_factory):
     return run
 
 
-@pytest.mark.tier("release")
 def test_each_chaos_test_is_collected_or_names_the_installation(python):
     options = "--collect-only", "-q", "-m", "long or not long", "-p", "no:cacheprovider"
     done = python("-m", "pytest", *options, "chaos")

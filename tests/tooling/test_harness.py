@@ -44,6 +44,7 @@ def test_fails(cluster):
 
 
 @pytest.mark.parametrize("metrics", [False, True])
+@pytest.mark.tier("release")
 def test_a_wiped_leader_rejoins(tmp_path, metrics):
     with Cluster(tmp_path, metrics=metrics) as cluster, cluster.start().client() as kv:
         kv.put("key", "value")

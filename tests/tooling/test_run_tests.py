@@ -72,6 +72,7 @@ def test_a_passing_run_shows_only_its_progress_and_the_total(tmp_path):
     assert "noise" not in lines
 
 
+@pytest.mark.tier("release")
 def test_every_kind_of_failure_is_listed_and_counted(tmp_path):
     process = start(
         tmp_path,
@@ -102,6 +103,7 @@ def test_every_kind_of_failure_is_listed_and_counted(tmp_path):
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.tier("release")
 def test_an_interrupted_run_fails_and_lets_its_parts_clean_up(tmp_path, number):
     process = start(tmp_path, lint="sleep 300", waits=WAITS)
     until((tmp_path / "child").exists)

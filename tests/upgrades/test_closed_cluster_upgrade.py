@@ -216,6 +216,7 @@ class EtcdLease:
         return [each.lease for each in found.kvs]
 
 
+@pytest.mark.tier("release")
 def test_no_write_is_lost_and_every_credential_keeps_its_rights(machines):
     with ExitStack() as stack:
         site = Site(machines, stack)

@@ -46,6 +46,7 @@ def test_a_single_node_opens_its_data(tmp_path):
 
 
 @pytest.mark.parametrize("release", OLD)
+@pytest.mark.tier("release")
 def test_a_majority_serves_and_a_lagging_member_joins_later(tmp_path, release):
     with Cluster(tmp_path, release=release) as cluster:
         write(cluster.start(), "first")

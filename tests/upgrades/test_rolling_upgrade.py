@@ -32,7 +32,8 @@ def machines(tmp_path):
         yield cluster.start()
 
 
-@pytest.mark.parametrize("turn", sampled([0, 2], 2), ids=["leader first", "leader last"])
+@pytest.mark.parametrize("turn", [0, 2], ids=["leader first", "leader last"])
+@pytest.mark.tier("release")
 def test_no_write_is_lost_while_a_cluster_is_upgraded(machines, turn):
     traffic = Traffic(machines.endpoints)
     leader = machines.leader()
@@ -139,7 +140,7 @@ def test_a_mixed_cluster_agrees_on_refused_writes_and_is_upgraded(mixed, release
         traffic.judge(kv)
 
 
-@pytest.mark.parametrize("old", sampled(BEFORE_SWITCH, "1.0"))
+@pytest.mark.parametrize("old", BEFORE_SWITCH)
 @pytest.mark.tier("release")
 def test_a_held_upgrade_can_be_rolled_back_under_writes(mixed, old):
     machines, held = mixed(old, "n1 n2 n3"), VERSIONS[old]

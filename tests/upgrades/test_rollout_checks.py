@@ -87,6 +87,7 @@ NEEDS = {
 }
 
 
+@pytest.mark.tier("release")
 def test_granting_the_rights_that_the_refusals_name_gives_the_least_that_works(tmp_path):
     with LocalCluster(tmp_path / "nodes") as cluster:
         token = cluster.enable_access()

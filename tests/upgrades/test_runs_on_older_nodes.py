@@ -7,7 +7,7 @@ from kvraft_client.idempotency import Runs
 from tests.harness.cluster import Cluster
 from tests.support.client.run_records import UNFINISHED, store_runs
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 
 def test_runs_in_progress_are_listed(tmp_path):

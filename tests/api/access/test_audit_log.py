@@ -60,6 +60,7 @@ def events(path, *names):
     return [tuple(map(each.get, names)) for each in known]
 
 
+@pytest.mark.tier("release")
 def test_each_event_is_recorded_once_by_the_node_that_received_it(machines, tmp_path):
     n1, n2, n3 = everyone = machines.of("n1 n2 n3")
     logs = {each: tmp_path / f"{each.name}.audit" for each in everyone}

@@ -279,6 +279,7 @@ def test_the_security_page_then_a_restart_and_a_restore(dev_cluster, tmp_path):
             assert not [each for each in secrets if each in file.read_bytes()], file
 
 
+@pytest.mark.tier("release")
 def test_the_guide_creates_a_cluster_that_is_never_open_and_recovers_it(machines, tmp_path):
     random, install, bootstrap, close = NEVER_OPEN
     (patroni,) = Page("patroni.md").take("Creating the user")

@@ -202,6 +202,7 @@ def test_the_cluster_stays_closed_after_a_restart_a_rejoin_and_a_loss_of_quorum(
     assert not any(secret in logs for secret in (recovery, token, admin_token))
 
 
+@pytest.mark.tier("release")
 def test_an_open_peer_port_prevents_switching_on_and_is_reported_later(cluster):
     admin_token, _ = add_users(cluster)
     node = cluster.nodes[2]

@@ -110,6 +110,7 @@ def test_a_member_is_added_promoted_made_leader_and_removed(machines, tmp_path):
     assert n4.exit_status() == 4
 
 
+@pytest.mark.tier("release")
 def test_a_snapshot_is_restored(machines, tmp_path):
     n1, n2 = machines.of("n1 n2")
     n1.serve("--single", *http_option())

@@ -12,7 +12,7 @@ from kvraft.node.in_memory import MemoryNode
 from tests.support.nodes.samples import sample
 
 pytestmark = [
-    pytest.mark.tier("slow"),
+    pytest.mark.tier("release"),
     pytest.mark.asyncio,
     pytest.mark.usefixtures("forked_nodes"),
 ]

@@ -441,6 +441,7 @@ async def test_a_client_that_does_not_read_holds_little_memory_and_misses_nothin
 
 
 @pytest.mark.parametrize("limits", [ServiceLimits(reply_bytes=200_000, buffer_bytes=4 << 20)])
+@pytest.mark.tier("release")
 async def test_unsent_fragments_count_against_the_memory_budget(etcd):
     address, options = etcd.address, [("grpc.http2.bdp_probe", 0)]
     async with grpc.aio.insecure_channel(address, options=options) as channel:

@@ -64,6 +64,7 @@ async def lines_of(closed, path, request):
     return lines.count, reply
 
 
+@pytest.mark.tier("release")
 async def test_each_repeated_field_is_counted_before_it_is_converted():
     costly, tried = {}, set()
     async with closed_node(Mode.OFF) as closed:

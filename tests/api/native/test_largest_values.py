@@ -8,7 +8,7 @@ import pytest
 from tests.harness.waiting import LIMIT_S
 from tests.support.processes.command_line import kvraft
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 KEY = "k" * 2_048
 VALUES = [Random(seed).randbytes(3 << 19) for seed in range(3)]

@@ -191,6 +191,7 @@ def test_a_waiter_is_kept_for_longer_than_a_sign_of_life_lasts(
     run_with_stubs(module_cluster, part)
 
 
+@pytest.mark.tier("release")
 def test_an_unconfirmed_grant_is_taken_back(module_cluster: Cluster) -> None:
     async def part(stubs: Stubs) -> None:
         begun, since = time.monotonic(), own_time()
@@ -205,6 +206,7 @@ def test_an_unconfirmed_grant_is_taken_back(module_cluster: Cluster) -> None:
     run_with_stubs(module_cluster, part)
 
 
+@pytest.mark.tier("release")
 def test_a_cancelled_stream_leaves_no_waiter(module_cluster: Cluster) -> None:
     async def part(stubs: Stubs) -> None:
         leases = lease_pb2_grpc.LeaseServiceStub(stubs.channels[0])
@@ -296,6 +298,7 @@ def stopped(nodes: list[Node]) -> Iterator[None]:
             node.resume()
 
 
+@pytest.mark.tier("release")
 def test_waiters_that_reconnect_to_a_stalled_leader_keep_their_queue_positions(
     cluster: Cluster,
 ) -> None:
@@ -324,6 +327,7 @@ def test_waiters_that_reconnect_to_a_stalled_leader_keep_their_queue_positions(
     run_with_stubs(cluster, part)
 
 
+@pytest.mark.tier("release")
 def test_a_node_without_a_leader_ends_its_streams_unknown(cluster: Cluster) -> None:
     async def part(stubs: Stubs) -> None:
         await Stream(stubs, 0).granted()

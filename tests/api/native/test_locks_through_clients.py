@@ -314,6 +314,7 @@ def rival(endpoints: str, name: str) -> Iterator[threading.Event]:
     thread.join()
 
 
+@pytest.mark.tier("release")
 def test_a_blocked_event_loop_keeps_its_lock(module_cluster: Cluster) -> None:
     endpoints = module_cluster.endpoints
 

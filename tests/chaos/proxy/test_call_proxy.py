@@ -81,6 +81,7 @@ def test_an_application_goes_on_under_faults_and_ctrl_c_ends_them(proxy):
         kv.get("app")
 
 
+@pytest.mark.tier("release")
 def test_commands_inject_and_heal_faults_at_once(proxy):
     front = proxy("--interactive")
     with Client(front.endpoints, timeout=LIMIT_S) as kv:

@@ -290,6 +290,7 @@ def test_transfer(kvraft):
     assert json.loads(kvraft("transfer", "-o", "json").stdout) == {"leader": "n2"}
 
 
+@pytest.mark.tier("release")
 def test_a_backup_without_a_majority_is_refused_as_soon_as_any_read(
     kvraft, node, tmp_path, monkeypatch
 ):
@@ -303,6 +304,7 @@ def test_a_backup_without_a_majority_is_refused_as_soon_as_any_read(
     assert kvraft("snapshot", "save", str(tmp_path / "own"), "--serializable").exit_code == 0
 
 
+@pytest.mark.tier("release")
 def test_a_refused_rescue_backup_ends_with_the_timeout_of_a_read(
     kvraft, node, tmp_path, monkeypatch
 ):

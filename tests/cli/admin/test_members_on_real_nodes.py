@@ -21,7 +21,7 @@ from tests.harness.cluster import Cluster
 from tests.harness.waiting import until
 from tests.support.processes.dev_clusters import start
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 
 class Site:

@@ -95,6 +95,7 @@ def identity(shell):
         return kv.get("seat").value, kv.status()[0].cluster_id, members
 
 
+@pytest.mark.tier("release")
 def test_a_cluster_gains_and_loses_its_proxies_and_keeps_its_data(new_shell):
     shell = new_shell()
     shell.run("start")

@@ -38,6 +38,7 @@ def roles(at):
     return {name: each["role"] for name, each in listed(at).items()}
 
 
+@pytest.mark.tier("release")
 def test_the_leader_finishes_the_replacement_of_a_dead_member(machines):
     new, n4 = begin(machines)
     n1, n2, n3 = machines.of("n1 n2 n3")

@@ -68,6 +68,7 @@ def test_a_watch_finds_the_new_leader_behind_a_load_balancer(start, connect):
         assert watch.next(LIMIT_S).entry.value == b"news"
 
 
+@pytest.mark.tier("release")
 def test_a_large_value_on_a_slow_link_moves_neither_its_call_nor_a_watch(start, connect):
     nodes = start(2)
     with embedded_server() as proxies:

@@ -85,6 +85,7 @@ finally:
 """
 
 
+@pytest.mark.tier("release")
 def test_a_client_follows_a_name_to_its_new_address(tmp_path):
     """It would take gRPC alone 30 s."""
     run_with_own_hosts(SCRIPT, tmp_path)

@@ -105,6 +105,7 @@ def test_clients_on_several_threads_and_loops_share_their_checks(start, port, en
     assert seen.count("dial") < 2 * 15  # A busy machine may make a connection time out.
 
 
+@pytest.mark.tier("release")
 def test_calls_in_a_loop_open_no_channels(connect, endpoint, seen):
     kv = connect(endpoint)
     begin_outage(kv.kv)
@@ -269,6 +270,7 @@ async def test_failed_calls_leave_no_call_objects():
         gc.enable()
 
 
+@pytest.mark.tier("release")
 def test_an_idle_client_stops_reconnecting(connect):
     """gRPC alone would connect about once a second, forever."""
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as pool:

@@ -37,6 +37,7 @@ def shared(nodes):
         yield made
 
 
+@pytest.mark.tier("release")
 def test_a_client_leaves_a_node_without_a_quorum(nodes, shared, connect):
     n1, n2 = nodes
     kv = connect(shared, timeout=30)

@@ -176,6 +176,7 @@ def test_wrong_requests_are_refused_at_every_node(machines):
         kv.put("k", "v")
 
 
+@pytest.mark.tier("release")
 def test_with_dial_no_other_address_is_tried(machines):
     machines.start()
     n1, n2 = machines.of("n1 n2")

@@ -50,6 +50,7 @@ def confirm(at, *names):
     return kvraft("--endpoints", endpoints, "member", "confirm-move", *names)
 
 
+@pytest.mark.tier("release")
 def test_the_old_machine_forms_no_majority_with_a_lagging_member(machines):
     n1, n2, old = machines
     (new,) = move(machines, "n3")
@@ -162,6 +163,7 @@ def running(directory, nodes, port, *, is_copy=False):
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.tier("release")
 def test_a_copy_of_a_local_cluster_starts_unattended(tmp_path, nodes):
     source, copy, port = tmp_path / "source", tmp_path / "copy", free_base_port(nodes, PORT_STEP)
     with running(source, nodes, port) as kv:

@@ -101,6 +101,7 @@ with Cluster(folder, options=["--rejoin"]) as cluster:
 """
 
 
+@pytest.mark.tier("release")
 def test_bootstrap_waits_for_a_name_and_a_node_returns_before_its_name_is_updated(tmp_path):
     (tmp_path / "hosts").write_text("")
     (tmp_path / "nsswitch.conf").write_text("hosts: files\n")

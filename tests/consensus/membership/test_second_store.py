@@ -10,7 +10,7 @@ from kvraft_client import InvalidRequest
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.processes.registration import until_addresses_recorded
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 
 @pytest.fixture
@@ -102,7 +102,6 @@ def test_a_node_that_grew_under_0_3_without_rejoin_still_starts_but_not_empty(ma
     assert not n1.status().quorum_reachable
 
 
-@pytest.mark.tier("release")
 def test_a_restore_waits_for_the_old_members_to_stop_and_then_cannot_grow(machines, backup):
     n1, n2, n3 = machines
     wipe(n1)
@@ -152,7 +151,6 @@ def test_a_restore_overrides_the_old_settings_which_still_work_afterwards(machin
         assert value(machine) == b"old"
 
 
-@pytest.mark.tier("release")
 def test_after_shrinking_only_the_last_member_is_treated_as_current(machines, tmp_path):
     machines.start()
     n1, n2, n3 = machines

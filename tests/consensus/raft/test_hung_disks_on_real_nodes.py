@@ -13,7 +13,7 @@ from tests.harness.waiting import LIMIT_S, until
 from tests.support.processes.hanging_disk import COMMAND, FLAG
 
 pytestmark = [
-    pytest.mark.tier("slow"),
+    pytest.mark.tier("release"),
     pytest.mark.skipif(sys.platform != "linux", reason="needs the paths of descriptors"),
     pytest.mark.usefixtures("forked_nodes"),
 ]

@@ -9,7 +9,7 @@ from kvraft_client import Client
 from tests.harness.waiting import LIMIT_S
 from tests.support.net.certificate_files import certificates
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 
 @pytest.mark.parametrize("auth", [None, "required", "none"])

@@ -165,6 +165,7 @@ class Conversation:
 @pytest.mark.parametrize(
     "seeds", [range(40), pytest.param(range(40, 1_000), marks=pytest.mark.long)], ids=len
 )
+@pytest.mark.tier("release")
 async def test_every_request_is_answered_once_and_in_order(seeds, has_tls, tmp_path, monkeypatch):
     files = certificates(tmp_path) if has_tls else None
     for seed in seeds:

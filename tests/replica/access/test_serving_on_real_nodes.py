@@ -119,6 +119,7 @@ def warnings(machine, token):
         return {each.code: each for each in kv.status()[0].warnings}
 
 
+@pytest.mark.tier("release")
 def test_a_restarted_node_serves_etcd_clients_only_after_a_read_barrier(machines):
     start_with_a_key(machines)
     n1, n2, _ = everyone = machines.of("n1 n2 n3")
@@ -198,6 +199,7 @@ def test_a_member_that_has_missed_the_switch_is_named_until_it_returns(machines)
     assert first == "UNAUTHENTICATED"
 
 
+@pytest.mark.tier("release")
 def test_a_new_cluster_that_requires_access_control_is_never_open(machines, with_recovery):
     n1, n2, n3 = everyone = machines.of("n1 n2 n3")
     n1.start("--require-access-control", *with_recovery)

@@ -129,6 +129,7 @@ def test_the_lock_workload_detects_a_grant_whose_ttl_does_not_restart(monkeypatc
     assert any(run.violations for run in runs)
 
 
+@pytest.mark.tier("release")
 def test_a_seed_gives_the_same_history(seen):
     runs = [run_seed(SEED, workload="lock", plan=PLAN) for _ in range(2)]
     one, other = (clients.recorder.events for clients in seen)
@@ -136,6 +137,7 @@ def test_a_seed_gives_the_same_history(seen):
     assert one == other
 
 
+@pytest.mark.tier("release")
 def test_the_open_call_of_a_dead_client_is_unknown_and_its_script_continues(seen):
     dies = [PlannedFault(at, "client_crash", ("c1", "A"), 0.5) for at in (2.7, 4.7, 6.7)]
     run = run_seed(3, workload="lock", plan=dies)
@@ -151,6 +153,7 @@ def test_the_open_call_of_a_dead_client_is_unknown_and_its_script_continues(seen
     assert run.violations == []
 
 
+@pytest.mark.tier("release")
 def test_a_failure_remembers_its_workload(played, monkeypatch, tmp_path, capsys):
     monkeypatch.setattr(failure_file, "run_seed", played)
     run = played(1, workload="fenced-counter", mutant="fence_not_checked", plan=[])

@@ -11,6 +11,7 @@ from kvraft_sim.scenarios.access import ACCESS
 pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("short_runs")]
 
 
+@pytest.mark.tier("release")
 def test_short_runs_have_faults_and_every_outcome():
     runs = [run_seed(seed, workload=ACCESS) for seed in (1, 2)]
     assert [run.violations for run in runs] == [[], []]

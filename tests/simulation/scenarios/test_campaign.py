@@ -83,6 +83,7 @@ def test_random_seeds_detect_a_missing_safety_check(mutant):
     assert run is not None
 
 
+@pytest.mark.tier("release")
 def test_the_plan_and_the_trace_differ_from_seed_to_seed(played):
     one, other = played(3), played(4)
     assert one.trace != other.trace
@@ -98,6 +99,7 @@ def test_several_processes_give_the_same_runs_in_the_same_order(played, monkeypa
     assert alone == shared
 
 
+@pytest.mark.tier("release")
 def test_an_exception_in_the_simulator_is_a_violation(monkeypatch):
     def broken(_self):
         raise KeyError("C")

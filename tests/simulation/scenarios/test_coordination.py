@@ -11,7 +11,7 @@ from kvraft_sim.runs import run_seed
 from kvraft_sim.scenarios.coordination import balances, workload
 from kvraft_sim.scenarios.coordination.workload import COORDINATION, COUNTED
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("short_runs")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("short_runs")]
 
 PLAN = [
     PlannedFault(1.0, "kill", ("A",), 0.6),
@@ -40,7 +40,6 @@ def test_a_run_is_valid_repeatable_and_makes_every_call():
     assert (again.trace, again.counts) == (run.trace, run.counts)
 
 
-@pytest.mark.tier("release")
 def test_some_runs_let_a_turn_lapse():
     """The event is too rare for every short run to have it."""
     runs = (run_seed(seed, workload=COORDINATION, plan=PLAN) for seed in range(4, 24))
@@ -55,7 +54,6 @@ def test_some_runs_let_a_turn_lapse():
         *(pytest.param([it], id=it, marks=pytest.mark.long) for it in BUGS),
     ],
 )
-@pytest.mark.tier("release")
 def test_a_faulty_client_is_convicted_within_20_seeds(violations, monkeypatch):
     missing = set(violations)
     for violation in violations:
@@ -75,7 +73,6 @@ def test_a_faulty_client_is_convicted_within_20_seeds(violations, monkeypatch):
         ("commit_after_the_loss_of_its_lock", "locked-write-after-loss"),
     ],
 )
-@pytest.mark.tier("release")
 def test_a_faulty_locked_change_is_convicted_within_20_seeds(mutant, violation, monkeypatch):
     monkeypatch.setattr(workload, "WEIGHTS", {"locked_changes": 50})
     monkeypatch.setattr(balances, "RUSH_CALLS", 0)
@@ -89,7 +86,6 @@ def test_a_client_that_stays_with_a_silent_node_is_convicted(monkeypatch):
     assert {"late-event", "late-grant"} <= {each.kind for each in run.violations}
 
 
-@pytest.mark.tier("release")
 def test_a_client_that_trusts_another_nodes_response_is_convicted_behind_a_proxy():
     mutant, seeds = "client_trusts_another_nodes_response", filter(workload.has_proxy, range(1, 41))
     runs = (run_seed(seed, workload=COORDINATION, plan=[], mutant=mutant) for seed in seeds)

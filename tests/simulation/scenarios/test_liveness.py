@@ -4,10 +4,9 @@ import pytest
 
 from kvraft_sim.runs import run_seed
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("short_runs")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("short_runs")]
 
 
-@pytest.mark.tier("release")
 def test_a_majority_serves_whatever_the_others_do():
     lasting = set()
     for seed in (1, 2):

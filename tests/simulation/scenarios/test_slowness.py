@@ -5,7 +5,7 @@ import pytest
 from kvraft_sim.runs import run_seed, run_seeds
 from kvraft_sim.scenarios.slowness import SLOW, SlowCampaign
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("short_runs")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("short_runs")]
 
 
 def test_a_run_finds_no_violation():

@@ -39,6 +39,7 @@ def arguments(fault):
     return {**drawn, **{key: where for key in drawn if key == "where"}}
 
 
+@pytest.mark.tier("release")
 def test_every_kind_strikes_and_heals_in_the_order_of_the_plan():
     kinds = [name for name in FAULTS if name != "clock-jump"]
     steps = [

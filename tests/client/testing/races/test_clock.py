@@ -56,6 +56,7 @@ def test_recorded_timestamps_are_unique_and_ascend():
     assert find_races(scenario).is_complete
 
 
+@pytest.mark.tier("release")
 def test_datetimes_ascend_with_each_call_and_each_turn():
     def scenario(race):
         def log():
