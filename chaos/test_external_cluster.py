@@ -20,6 +20,8 @@ from tests.harness.waiting import until
 from tests.support.chaos import operator_commands
 from tests.support.processes.closable import wait_until_closable
 
+pytestmark = pytest.mark.tier("release")
+
 START_S = 60.0
 ACTIONS = ("kill", "start", "pause", "resume", "cut", "join")
 HOST = "127.0.0.2"
@@ -119,7 +121,6 @@ def chaos(operated, out, *options, on=None):
 
 
 @pytest.mark.exclusive
-@pytest.mark.tier("release")
 def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
     operate, certified, tmp_path, progress
 ):
@@ -148,7 +149,6 @@ def test_a_cluster_in_use_passes_twice_and_is_left_as_it_was(
 
 
 @pytest.mark.exclusive
-@pytest.mark.tier("release")
 def test_a_closed_cluster_is_tested_with_a_password_and_without_lock_rights(operate, tmp_path):
     operated = operate()
     wait_until_closable(operated.endpoints)
@@ -179,7 +179,6 @@ def test_a_closed_cluster_is_tested_with_a_password_and_without_lock_rights(oper
     assert "Lease.KeepAlive" not in note
 
 
-@pytest.mark.tier("release")
 def test_nodes_that_read_locally_are_found(operate, tmp_path):
     operated = operate(LOCAL_READS)
     done = chaos(operated, tmp_path / "run", "--negative=local-reads")
@@ -190,7 +189,6 @@ def test_nodes_that_read_locally_are_found(operate, tmp_path):
 
 
 @pytest.mark.parametrize(("command", "error"), [("true", "no effect"), ("false", "exit status 1")])
-@pytest.mark.tier("release")
 def test_commands_without_effect_make_the_run_unknown(operate, tmp_path, command, error):
     node = {"node": "leader"}
     steps = Step(0, 100, "isolate-leader"), Step(0, 100, "kill", node), Step(200, 9, "pause", node)
@@ -205,7 +203,6 @@ def test_commands_without_effect_make_the_run_unknown(operate, tmp_path, command
 
 
 @pytest.mark.exclusive
-@pytest.mark.tier("release")
 def test_ctrl_c_heals_everything(operate, tmp_path):
     operated = operate()
     out = tmp_path / "run"

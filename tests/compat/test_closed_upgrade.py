@@ -1,4 +1,4 @@
-"""A closed cluster of a release is upgraded under its own client, today's client and clientv3.
+"""A closed cluster is upgraded under its release's client, the current client and clientv3.
 
 The nodes are upgraded under a hold, rolled back to the release, and upgraded again.
 """

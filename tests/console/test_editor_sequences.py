@@ -10,7 +10,7 @@ from tests.support.console.sequences import Fault, Sequence, ViolationError
 from tests.support.console.site import FRONTS, Visitor, site_behind
 
 pytestmark = NEEDS_BROWSER
-SEQUENCES, BATCH, IN_CI = 200, 10, 3
+SEQUENCES, BATCH, PER_FRONT = 200, 10, 3
 EXPECTED = {
     "type", "saved", "not saved", "saved after a conflict", "navigate", "reload", "change_rights",
     "change_user", "rival", "expire", "lost request", "lost response",
@@ -33,10 +33,6 @@ def play(visitor, seeds):
     return {*seen}
 
 
-def test_a_few_sequences(visitor):
-    assert play(visitor, range(IN_CI)) >= {"saved", "not saved"}
-
-
 @pytest.mark.parametrize("first", range(0, SEQUENCES, BATCH))
 def test_a_save_stores_the_text_over_a_seen_version_and_is_reported_truthfully(visitor, first):
     assert "saved" in play(visitor, range(first, first + BATCH))
@@ -54,7 +50,7 @@ def test_the_sequences_contain_every_step_and_outcome(visitor):
 @pytest.mark.parametrize("front", FRONTS[1:])
 def test_sequences_behind_tls_and_nginx(tab, tmp_path, front):
     with site_behind(front, tmp_path) as site:
-        assert play(Visitor(tab, site), range(IN_CI)) >= {"saved", "not saved"}
+        assert play(Visitor(tab, site), range(PER_FRONT)) >= {"saved", "not saved"}
 
 
 def test_the_sequences_convict_the_console_of_release_1_0(tab, tmp_path):

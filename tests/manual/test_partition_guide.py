@@ -16,7 +16,7 @@ VERDICT = "A verdict for a program in any language"
 
 def test_the_partition_of_the_readme(tmp_path):
     with new_reader(tmp_path) as reader:
-        reader.environment |= choosing("real")  # in CI, the tutorial's test has the built-in server
+        reader.environment |= choosing("real")  # the tutorial's test has the built-in server
         reader.follow(section("README.md", "Partition the cluster"))
 
 

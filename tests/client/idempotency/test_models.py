@@ -77,7 +77,6 @@ def test_only_an_identical_retry_gets_the_result(seeds, subtests):
             check_seed(seed)
 
 
-@pytest.mark.tier("release")
 def test_this_release_and_2_0_replay_the_records_of_each_other(kv):
     seeds = range(60)
     assert {Case(seed, "new").outcome() for seed in seeds} == {"ran"}

@@ -33,6 +33,7 @@ BUGS = {
 """A bug of the client for each violation."""
 
 
+@pytest.mark.tier("slow")
 def test_a_run_is_valid_repeatable_and_makes_every_call():
     run, again = (run_seed(3, workload=COORDINATION, plan=PLAN) for _ in range(2))
     assert (run.violations, run.client_crashes) == ([], 1)
