@@ -272,6 +272,7 @@ def report_a_later_compaction(message):
         report_a_later_compaction,
     ],
 )
+@pytest.mark.tier("release")
 def test_random_steps_detect_a_planted_difference(pair, plant):
     planted = []
 

@@ -167,6 +167,7 @@ def require_restored(backup):
 
 
 @pytest.mark.parametrize("bad", BAD, ids=lambda each: type(each).__name__)
+@pytest.mark.tier("release")
 def test_the_state_before_the_entry_can_be_restored(world, bad):
     some_writes(world)
     with bug(bad):

@@ -50,6 +50,7 @@ def over_grpc(addresses, folder, version):
 
 @pytest.mark.parametrize("version", nginx.VERSIONS)
 @pytest.mark.parametrize("through", [over_http, over_grpc])
+@pytest.mark.tier("release")
 def test_writes_skip_a_lost_machine(node, tmp_path, version, through):
     address = node.http if through is over_http else node.endpoint
     keys = [f"{tmp_path.name}/{number}" for number in range(2 * WRITES)]

@@ -147,6 +147,7 @@ def test_a_new_leader_does_not_count_on_followers_that_report_a_hung_disk(world)
 
 
 @five_nodes
+@pytest.mark.tier("release")
 def test_a_follower_with_a_full_disk_does_not_keep_a_healthy_majority_waiting(world):
     assert settled_leader(world, cut="DE", C=FULL) == "B"
 

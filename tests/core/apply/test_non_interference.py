@@ -241,6 +241,7 @@ def test_long_runs_compare_every_kind_of_answer():
         "lease_is_open_to_other_users",
     ],
 )
+@pytest.mark.tier("release")
 def test_a_planted_leak_is_found(leak):
     with MUTANTS[leak].apply(), pytest.raises(AssertionError, match="== "):
         list(map(run_seed, range(200)))

@@ -284,6 +284,7 @@ def test_the_log_is_not_kept_beyond_its_limit(cluster, monkeypatch):
     assert "C is catching up" in cluster.warnings()
 
 
+@pytest.mark.tier("release")
 def test_a_new_leader_takes_over_and_the_old_one_drops_its_log(cluster):
     world = cluster.world
     cluster.link("C", 2)
@@ -299,6 +300,7 @@ def test_a_new_leader_takes_over_and_the_old_one_drops_its_log(cluster):
     world.until(cluster.is_back, 3 * cluster.copy_s())
 
 
+@pytest.mark.tier("release")
 def test_a_damaged_log_is_dropped_though_a_node_needs_it(cluster):
     world, disk = cluster.world, cluster.world["A"].disk
     cluster.link("C", 2)

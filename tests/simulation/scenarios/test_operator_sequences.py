@@ -14,7 +14,7 @@ from kvraft_sim.scenarios.members.sequences import (
 
 pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("short_runs")]
 
-TIERS = {1: "slow", 2: "slow", 3: "release"}
+TIERS = {1: "slow", 2: "release", 3: "release"}
 CASES = [
     pytest.param(actions, id=",".join(map(str, actions)), marks=pytest.mark.tier(tier))
     for length, tier in TIERS.items()
@@ -22,7 +22,6 @@ CASES = [
 ]
 
 
-@pytest.mark.tier("release")
 @pytest.mark.parametrize("actions", CASES)
 def test_a_sequence_violates_nothing_but_a_known_limit(actions):
     found = run_sequence(actions)

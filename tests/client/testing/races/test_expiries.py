@@ -55,6 +55,7 @@ def sale(race, hold=hold_by_ttl):
         (hold_by_abandoned_lease, {}),
     ],
 )
+@pytest.mark.tier("release")
 def test_a_hold_expires_before_a_call_that_does_not_name_it(hold, options):
     with pytest.raises(RaceFound, match="sold twice") as found:
         find_races(partial(sale, hold=hold), faults=["expire"], **options)

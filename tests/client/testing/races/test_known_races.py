@@ -340,6 +340,7 @@ SITUATIONS = [  # with their faults, and the switches that the wrong form needs
 
 @pytest.mark.parametrize("is_bounded", [True, pytest.param(False, marks=pytest.mark.long)])
 @pytest.mark.parametrize(("situation", "faults", "switches"), SITUATIONS)
+@pytest.mark.tier("release")
 def test_the_wrong_form_is_found_and_the_corrected_form_passes(
     situation, faults, switches, is_bounded
 ):

@@ -157,6 +157,7 @@ def under_a_ttl_key(race, write):
 @pytest.mark.parametrize(
     "export", [plain, after_a_check, after_a_sleep, in_a_coroutine, under_a_ttl_key]
 )
+@pytest.mark.tier("release")
 def test_a_holder_can_stall_between_its_last_check_and_an_outside_write(export):
     def scenario(race):
         tokens = []
