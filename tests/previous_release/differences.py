@@ -25,6 +25,7 @@ OF_INTERNALS = {
     "*::test_recipes_of_different_kinds_do_not_share_a_prefix": "the wording of the refusal",
     "*::test_a_bounded_search_says_whether_it_was_complete": "the wording of `str(search)`",
     "*::test_a_model_that_does_not_read_what_it_writes_is_not_kept": "a wider stored form",
+    "*::test_many_delayed_items_are_listed_rarely": "the number of small requests in a poll",
 }
 """Patterns of the tests that must fail only because they depend on an undocumented detail, which
 `public_tests.py` cannot recognize by its name. Each has a reason, and needs no upgrade step.

@@ -122,6 +122,9 @@ def pytest_make_collect_report(collector):
     is_failed_module = report.failed and isinstance(collector, pytest.Module)
     if is_failed_module and (module := _import_public_part(collector)):
         collector.obj = module
+        marks = getattr(module, "pytestmark", [])  # pytest reads them only in its own import
+        for mark in marks if isinstance(marks, list) else [marks]:
+            collector.add_marker(mark)
         return pytest.CollectReport(collector.nodeid, "passed", None, list(collector.collect()))
     return report
 
