@@ -23,8 +23,8 @@ LOG_INTERVAL_S = 15
 CLEANUP_S = 20
 """Time in which an interrupted part can stop its clusters, before it is killed."""
 PLUGINS = "asyncio timeout hypothesispytest kvraft.pytest_plugin tests.harness.outcomes"
-"""If pytest found the plugins itself, it would rewrite the assertions of their whole packages.
-In a new clone, every part would then rewrite Hypothesis and the server.
+"""The plugins that each part loads. With autoloading, pytest rewrites the assertions of a plugin's
+whole package, so in a new clone every part would rewrite Hypothesis and the server.
 """
 
 

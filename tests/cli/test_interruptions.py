@@ -103,7 +103,7 @@ def test_nothing_is_said_of_an_output_that_nobody_reads(node):
 
 SLOW_THREAD = """
 import sys, time
-from kvraft_client import Client, SessionIdentity
+from kvraft_client import Client
 from kvraft_client._backends import thread_pipeline as pipeline, threads
 from kvraft_client._process.lazy_imports import for_command
 
