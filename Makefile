@@ -92,7 +92,7 @@ platforms: ## run mypy for macOS and Windows
 	@scripts/bootstrap.sh dev
 	@echo darwin win32 | tr ' ' '\n' | xargs -P 2 -I {} $(BIN)/mypy --platform {} --cache-dir .mypy_cache/{}
 
-release: ## check the current commit for a release (about two hours), or resume that check; PART="suites seeds-*" selects parts
+release: ## check the current commit for a release, which takes hours, or resume that check; PART="suites seeds-*" selects parts
 	@scripts/bootstrap.sh dev,frameworks
 	@set -f; $(BIN)/python -m scripts.release $(PART)
 
