@@ -89,6 +89,7 @@ class Nights:
         return found if tokens == sorted(tokens, key=int) else [*found, tokens]
 
 
+@pytest.mark.tier("release")
 def test_a_daily_job_is_done_once_a_day(recipes, progress):
     nights = Nights("nightly")
     assert recipes.audited(nights.offer, nights.audit) == []

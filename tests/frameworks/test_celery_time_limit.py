@@ -5,6 +5,8 @@ import signal
 import subprocess
 import sys
 
+import pytest
+
 from kvraft_client.recipes import WorkQueue
 from tests.harness.paths import ROOT
 from tests.harness.waiting import until
@@ -39,6 +41,7 @@ def report(retval, **_):
 """
 
 
+@pytest.mark.tier("release")
 def test_a_soft_time_limit_ends_the_work(cluster, tmp_path):
     _, task = blocks((ROOT / "docs/recipes/work_queue.md").read_text(), "python")
     assert "soft_time_limit=60" in task

@@ -168,7 +168,7 @@ def is_fresh(value):
     return lambda answer: (answer["checkout"], answer["cut_off_s"]) == (value, 0)
 
 
-@pytest.mark.parametrize("server", sampled(SERVERS, "uwsgi", "gunicorn-preload"), indirect=True)
+@pytest.mark.parametrize("server", sampled(SERVERS, "uwsgi"), indirect=True)
 def test_every_worker_follows_the_settings_and_has_its_own_client(server, kv):
     server.ask_both(accept=is_fresh("on"))
     kv.put("shop/checkout", "off")

@@ -206,6 +206,7 @@ def bank(tmp_path):
         yield Bank(stack, tmp_path)
 
 
+@pytest.mark.tier("release")
 def test_a_few_payments_survive_each_fault_in_each_framework(bank):
     bank.serve(SERVICES, FILES["payments.py"] + SHORT_TTL)
     bank.run(120, [bank.kill_workers, bank.kill_leader, bank.isolate_leader])

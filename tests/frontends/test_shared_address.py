@@ -15,7 +15,6 @@ import pytest
 from kvraft_client import AsyncClient, Client
 from kvraft_client.testing import LocalCluster
 from tests.harness.relay import Relay
-from tests.harness.tiers import sampled
 from tests.harness.waiting import LIMIT_S, eventually
 
 pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
@@ -94,8 +93,9 @@ def both_clients_survive(failing, others, fail):
         list(pool.map(run, (Client, AsyncClient)))
 
 
-@pytest.mark.parametrize("cut_from", sampled(["peers", "everything"], "peers"))
-@pytest.mark.parametrize("role", sampled(["leader", "follower"], "leader"))
+@pytest.mark.parametrize("cut_from", ["peers", "everything"])
+@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.tier("release")
 def test_a_client_leaves_a_cut_off_node(tmp_path, cut_from, role):
     with LocalCluster(tmp_path) as cluster:
         leader = cluster.leader()

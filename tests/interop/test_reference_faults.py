@@ -144,7 +144,7 @@ def await_progress(workloads) -> None:
 @pytest.mark.parametrize(
     ("site", "form"),
     [
-        pytest.param("closed", "short", marks=pytest.mark.tier("slow")),
+        ("closed", "short"),
         ("closed", "full"),
         ("balanced", "short"),
         pytest.param("open", "full", marks=pytest.mark.long),

@@ -13,7 +13,6 @@ import pytest
 
 from kvraft.node.server import allow_open_files
 from kvraft_client import Client
-from tests.harness.tiers import sampled
 from tests.harness.waiting import LIMIT_S, until
 from tests.support.net.listeners import PROBE, Site, context_of, dial, ports
 
@@ -54,7 +53,8 @@ class Arrival:
             return False
 
 
-@pytest.mark.parametrize("listener", sampled(["client", "http"], "client"))
+@pytest.mark.parametrize("listener", ["client", "http"])
+@pytest.mark.tier("release")
 def test_a_thousand_tls_connections_at_once_depose_no_leader(machines, listener):
     allow_open_files()
     if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < 4 * BURST:

@@ -14,7 +14,7 @@ from kvraft_sim.scenarios import campaign, liveness
 from tests.harness.commands import run_python
 from tests.harness.releases import LAST_RELEASE, folder_of
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("short_runs")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("short_runs")]
 
 MUTANT, SEED = "hold_acks_for_disk", 1
 
@@ -38,13 +38,11 @@ def path(failure, tmp_path):
     return failure_file.save(failure, tmp_path / "found")
 
 
-@pytest.mark.tier("release")
 def test_a_failure_survives_saving_and_loading(failure, path):
     assert failure_file.load(path) == failure
     assert path.name == f"{MUTANT}-{failure.seed}.json"
 
 
-@pytest.mark.tier("release")
 def test_the_shrunk_plan_is_a_part_of_the_plan_and_still_fails(failure):
     assert len(failure.shrunk) < len(failure.plan)
     assert [fault for fault in failure.plan if fault in failure.shrunk] == failure.shrunk
@@ -54,7 +52,6 @@ def test_the_shrunk_plan_is_a_part_of_the_plan_and_still_fails(failure):
     assert failure_file.repeats(failure, [whole, shrunk])
 
 
-@pytest.mark.tier("release")
 def test_a_replay_repeats_exactly_whatever_the_hash_seed(path):
     other = "4242" if os.environ.get("PYTHONHASHSEED") == "0" else "0"
     program = (
@@ -71,7 +68,6 @@ def test_a_replay_repeats_exactly_whatever_the_hash_seed(path):
     assert told["violations"]
 
 
-@pytest.mark.tier("release")
 @pytest.mark.parametrize("option", ["liveness", "released"])
 def test_a_failure_file_repeats_its_run_with_all_options(option, tmp_path, monkeypatch):
     monkeypatch.setattr(campaign, "HORIZON", 1.0)
@@ -96,7 +92,6 @@ def test_a_missing_older_release_is_refused_with_its_name(path, tmp_path, capsys
 
 
 @pytest.mark.usefixtures("_remembered")
-@pytest.mark.tier("release")
 def test_a_different_trace_with_the_same_code_is_reported(path, capsys):
     content = json.loads(path.read_text())
     content["shrunk_trace"] += 1

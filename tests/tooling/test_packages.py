@@ -23,6 +23,7 @@ def checksums(wheel):
         return {each.filename: each.CRC for each in archive.infolist()}
 
 
+@pytest.mark.tier("release")
 def test_the_source_package_has_no_tests_and_builds_the_whole_wheel(tmp_path):
     subprocess.run(
         ["tar", "-xf", build("sdist", ROOT, tmp_path / "sdist")], cwd=tmp_path, check=True

@@ -13,7 +13,7 @@ from scripts.parts import CAMPAIGNS, ROOT, Part, collect, files_of, run
 from tests.harness import tools
 from tests.harness.commands import captured, run_python
 
-pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("forked_nodes")]
+pytestmark = [pytest.mark.tier("release"), pytest.mark.usefixtures("forked_nodes")]
 
 
 def python(program, **variables):
@@ -211,7 +211,6 @@ EVERY_PART = "seeds-default platforms one two all"
         ("CHANGELOG.md", ""),
     ],
 )
-@pytest.mark.tier("release")
 def test_a_change_repeats_the_parts_that_it_can_affect(checkout, check, changed, repeated):
     parts = dict.fromkeys(["seeds-default", "platforms"], Part(["true"]))
     parts |= {name: Part(["true", file]) for name, file in READERS.items()}

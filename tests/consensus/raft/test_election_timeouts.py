@@ -102,7 +102,7 @@ def test_the_cutoff_for_access_control_does_not_follow_the_timeout(name):
         assert not replica.has_recent_quorum()
 
 
-@pytest.mark.tier("slow")
+@pytest.mark.tier("release")
 @pytest.mark.parametrize(
     ("seed", "size"),
     [(1, 3), *(pytest.param(seed, 3 + seed % 2 * 2, marks=pytest.mark.long) for seed in (2, 3))],

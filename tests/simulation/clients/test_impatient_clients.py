@@ -5,6 +5,7 @@ from contextlib import suppress
 
 import pytest
 
+from tests.harness.tiers import sampled
 from tests.support.client.simulated_cluster import put, shipped_cluster, watching
 
 pytestmark = pytest.mark.tier("slow")
@@ -57,7 +58,7 @@ def freeze_and_write(cluster):
 
 
 @pytest.mark.parametrize(("timeout_s", "pause_s"), [(0.5, 0.01), (0.05, 0.01), (0.05, 0.45)])
-@pytest.mark.parametrize("program", [one_watch, new_watches, reads, locks])
+@pytest.mark.parametrize("program", sampled([one_watch, new_watches, reads, locks], reads))
 def test_a_program_with_a_short_timeout_leaves_a_frozen_node(cluster, program, timeout_s, pause_s):
     process, kv = cluster.connect(first="A")
     task = process.begin(lambda: until_found(program(kv), timeout_s, pause_s))

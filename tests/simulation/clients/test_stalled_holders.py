@@ -8,7 +8,6 @@ import pytest
 
 from kvraft_client import OutcomeUnknown, Unavailable
 from kvraft_client._policy.locks import ATTACH_S, Acquisition
-from tests.harness.tiers import sampled
 from tests.support.client.simulated_cluster import shipped_cluster
 
 pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("short_runs")]
@@ -112,9 +111,8 @@ def points_that_lose_the_lock(use, *, is_queued, points=60):
 
 
 @pytest.mark.parametrize("is_queued", [False, True], ids=["free", "queued"])
-@pytest.mark.parametrize(
-    "use", sampled([default_lock, long_lock, shared_lease, election, once], default_lock)
-)
+@pytest.mark.parametrize("use", [default_lock, long_lock, shared_lease, election, once])
+@pytest.mark.tier("release")
 def test_a_stalled_holder_keeps_its_lock(use, is_queued):
     assert points_that_lose_the_lock(use, is_queued=is_queued) == []
 

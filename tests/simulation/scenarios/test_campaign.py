@@ -43,7 +43,7 @@ def test_five_nodes_keep_every_promise(played, seed):
 
 
 @pytest.mark.usefixtures("_whole_runs")
-@pytest.mark.parametrize("seed", sampled(UPGRADE_SEEDS, 2, 3))
+@pytest.mark.parametrize("seed", sampled(UPGRADE_SEEDS, 2))
 @pytest.mark.parametrize("release", sampled(SUPPORTED, "1.0"))
 def test_replacing_the_nodes_of_a_release_keeps_every_promise(release, seed):
     """Its nodes run the core that it had."""

@@ -22,6 +22,7 @@ from kvraft_sim.scenarios.members.availability import (
 from kvraft_sim.scenarios.members.cluster import Cluster
 from kvraft_sim.scenarios.members.old_machines import OldMachineNemesis
 from kvraft_sim.scenarios.members.scenario import MEMBERS
+from tests.harness.tiers import sampled
 
 pytestmark = [pytest.mark.tier("slow"), pytest.mark.usefixtures("short_runs")]
 
@@ -212,7 +213,7 @@ def test_the_erased_machine_of_any_single_member_bootstraps_no_second_cluster():
         assert world.violations == []
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3, 16])
+@pytest.mark.parametrize("seed", sampled([1, 2, 3, 16], 1, 16))
 def test_random_changes_under_faults_break_nothing(seed):
     run = run_seed(seed, workload=MEMBERS)
 

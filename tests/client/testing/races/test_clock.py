@@ -12,7 +12,7 @@ from kvraft_client import AsyncClient, operations
 from kvraft_client.conditions import value
 from kvraft_client.testing import RaceFound, find_races
 
-pytestmark = pytest.mark.tier("slow")
+pytestmark = pytest.mark.tier("release")
 
 
 @pytest.mark.parametrize("now", [time.time, lambda: datetime.now(UTC).timestamp()])
@@ -56,7 +56,6 @@ def test_recorded_timestamps_are_unique_and_ascend():
     assert find_races(scenario).is_complete
 
 
-@pytest.mark.tier("release")
 def test_datetimes_ascend_with_each_call_and_each_turn():
     def scenario(race):
         def log():

@@ -13,6 +13,7 @@ from flask import Flask
 
 from kvraft_client import AsyncClient, Client
 from kvraft_client.testing import RaceFound, SearchError, find_races
+from tests.harness.tiers import sampled
 from tests.support.frameworks.web_apps import route_django
 
 pytestmark = pytest.mark.tier("slow")
@@ -97,7 +98,8 @@ def two_buyers(request):
 
 
 @pytest.mark.parametrize(
-    "framework", [flask, django, django_async, django_async_with_a_regular_view, celery]
+    "framework",
+    sampled([flask, django, django_async, django_async_with_a_regular_view, celery], flask),
 )
 def test_the_finder_convicts_a_put_and_passes_a_cas(framework):
     with pytest.raises(RaceFound, match="sold twice"):

@@ -52,7 +52,7 @@ def compare(program, monkeypatch):
         assert outcomes_by(program, reduce=True) == expected
 
 
-@pytest.mark.parametrize("seed", sampled(SHORT, 7, 26, 29, 41, 48, 65, 73))
+@pytest.mark.parametrize("seed", sampled(SHORT, 7, 26))
 def test_a_small_program_has_the_outcomes_of_the_model(seed, monkeypatch):
     compare(random_program(seed, size=2), monkeypatch)
 
