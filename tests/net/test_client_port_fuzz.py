@@ -227,6 +227,8 @@ def scramble(message: Message, chance: random.Random, depth: int = 0) -> None:
                 setattr(message, field.name, chance.random() < 0.5)
             case field.CPPTYPE_DOUBLE:
                 setattr(message, field.name, chance.choice((0.0, -1.5, float("nan"))))
+            case field.CPPTYPE_UINT32:
+                setattr(message, field.name, chance.choice((0, 1, (1 << 32) - 1)))
             case field.CPPTYPE_UINT64:
                 setattr(message, field.name, chance.choice((0, 1, (1 << 64) - 1)))
             case field.CPPTYPE_INT64:

@@ -87,7 +87,9 @@ def runs_per_call(cluster, program, kind, calls, releases=(None,)):
     return runs / (calls * len(releases))
 
 
-@pytest.mark.parametrize("calls", [40, pytest.param(400, marks=pytest.mark.tier("release"))])
+@pytest.mark.parametrize(
+    "calls", [40, pytest.param(400, marks=[pytest.mark.tier("release"), pytest.mark.exclusive])]
+)
 def test_simultaneous_calls_queue_or_need_no_read(cluster, calls):
     assert runs_per_call(cluster, BURST, "reading", calls) <= 2.5
     assert runs_per_call(cluster, BURST, "guarded", calls) == 1

@@ -48,6 +48,7 @@ def remove(kv, machine):
 
 
 @pytest.mark.tier("release")
+@pytest.mark.exclusive  # one process has 17 clients, whose probes of all nodes have short timeouts
 def test_one_node_grows_to_five_has_every_machine_replaced_and_shrinks_to_three(machines):
     """With `-s` it prints the longest gap between two writes."""
     begin_alone(machines["n1"])

@@ -136,7 +136,8 @@ async def test_thousands_of_streams_that_end_together_end_over_many_iterations(e
         client, streams = await served.connect(), range(1, 6_001, 2)
         timeout = {"grpc-timeout": "1H"}
         client.send(*(h2.call(n, "WatchService/Watch", WATCH, **timeout) for n in streams))
-        await client.until(lambda: sum(bool(it.body) for it in client.replies.values()) == 3_000)
+        for n in streams:
+            await client.until(lambda n=n: client.replies[n].body)
         (connection,) = served.connections
         if ending == "reset":
             client.send(*map(h2.reset, streams))
