@@ -235,6 +235,11 @@ class Child:
         """
         require_unix()
         was_ending, self._is_ending = self._is_ending, True
+        known: list[Descendant] = []
+        # A scan of /proc can take seconds on a busy machine, and must not delay the SIGKILL.
+        deadline = threading.Timer(left_s(), lambda: self._send_all(signal.SIGKILL, known))
+        deadline.daemon = True
+        deadline.start()
         known = self._processes()
         if not was_ending:
             self._send_all(signal.SIGTERM, known)
@@ -244,6 +249,7 @@ class Child:
                 known = self._processes()
                 if not known and self._process.returncode is not None:
                     break
+        deadline.cancel()
         self._send_all(signal.SIGKILL, known)
         killed = set(known)
         while started := [each for each in self._processes() if each not in killed]:

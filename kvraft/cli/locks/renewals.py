@@ -48,12 +48,12 @@ class FrequentRenewals:
         return self
 
     def __exit__(self, *_error: object) -> None:
-        self._stopping.set()
+        self.stop()
         self._scheduler.join()
-        with self._lock:
-            opened = list(self._opened)
-        for caller in opened:
-            self._close(caller)
+
+    def stop(self) -> None:
+        """End the renewals and close their connections, without waiting for either."""
+        self._stopping.set()
 
     def _schedule(self) -> None:
         due_in_s = 0.0
@@ -62,6 +62,10 @@ class FrequentRenewals:
             self._stopping.wait(self._interval_s / 2)
             due_at = (self._lease.renewed_at or 0.0) + self._interval_s
             due_in_s = max(0.0, due_at - self._lease._caller.now())
+        with self._lock:
+            opened = list(self._opened)
+        for caller in opened:
+            self._close(caller)
 
     def _take(self) -> Caller:
         with self._lock:

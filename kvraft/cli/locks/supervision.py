@@ -76,7 +76,7 @@ class SupervisedCommand:
     ) -> int:
         """Run the command and return its exit status. Raise LockLost if the lock is gone."""
         granted_before = self._now()
-        with FrequentRenewals(self._lease), adopting_orphans():
+        with FrequentRenewals(self._lease) as renewals, adopting_orphans():
             self._wait_for_renewal(granted_before)
             variables = {"KVRAFT_LOCK": self._name, "KVRAFT_FENCE": str(self._held.token)}
             environment = {**os.environ, **variables, **self._settings.variables}
@@ -86,7 +86,7 @@ class SupervisedCommand:
                 self.could_not_start = True
                 return not_started(command, error)
             signals.pass_to(child)
-            guard = threading.Thread(target=self._guard, args=(child,), daemon=True)
+            guard = threading.Thread(target=self._guard, args=(child, renewals), daemon=True)
             guard.start()
             on_start()
             status = child.wait(self._report_waiting)
@@ -104,13 +104,14 @@ class SupervisedCommand:
         while self._held.held and (self._lease.renewed_at or 0.0) <= sent_after:
             self._held.lost.wait(FIRST_RENEWAL_POLL_S)
 
-    def _guard(self, child: Child) -> None:
+    def _guard(self, child: Child, renewals: FrequentRenewals) -> None:
         """Stop the command if the lock is lost, or its lease expires within the grace period."""
         while self._held.held and (left_s := self._left_s() - self._grace_s) > 0:
             self._held.lost.wait(min(left_s, POLL_S))
         if self._is_over.is_set():
             return
         self.was_stopped = True
+        renewals.stop()  # their retries would take the processor from the search for descendants
         kill_at = min(self._now() + self._grace_s, self._lease.deadline)
         why = "was not renewed in time" if self._held.held else "was lost"
         report = self._report(f"{why}: stopping the command")
