@@ -239,7 +239,8 @@ class Child:
         # A scan of /proc can take seconds on a busy machine, and must not delay the SIGKILL.
         deadline = threading.Timer(left_s(), lambda: self._send_all(signal.SIGKILL, known))
         deadline.daemon = True
-        deadline.start()
+        with suppress(RuntimeError):  # the job may have used up the limit on threads
+            deadline.start()
         known = self._processes()
         if not was_ending:
             self._send_all(signal.SIGTERM, known)

@@ -3,6 +3,7 @@
 import os
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import cast
 
 from kvraft.cli.locks.child import NOT_FOUND, NOT_STARTED, Child, Signals
@@ -114,9 +115,9 @@ class SupervisedCommand:
         renewals.stop()  # their retries would take the processor from the search for descendants
         kill_at = min(self._now() + self._grace_s, self._lease.deadline)
         why = "was not renewed in time" if self._held.held else "was lost"
-        report = self._report(f"{why}: stopping the command")
+        printed = self._report(f"{why}: stopping the command")
         child.end(lambda: kill_at - self._now())
-        report.join(POLL_S)
+        printed.wait(POLL_S)
 
     def _left_s(self) -> float:
         return self._lease.deadline - self._now()
@@ -129,11 +130,16 @@ class SupervisedCommand:
             f"stays held: waiting for the command's processes to exit: {named}. A signal to kvraft "
             f"sends them SIGTERM, and SIGKILL after {self._grace_s:g} s. To leave a daemon behind, "
             "start it with setsid"
-        ).join(POLL_S)
+        ).wait(POLL_S)
 
-    def _report(self, text: str) -> threading.Thread:
+    def _report(self, text: str) -> threading.Event:
         """Print from a thread, because stderr may block, as over SSH during a partition."""
-        line = f"lock {self._name!r} {text}"
-        report = threading.Thread(target=print_stderr, args=(line,), daemon=True)
-        report.start()
-        return report
+        printed = threading.Event()
+
+        def print_line() -> None:
+            print_stderr(f"lock {self._name!r} {text}")
+            printed.set()
+
+        with suppress(RuntimeError):  # a job that has used up the limit on threads must stop too
+            threading.Thread(target=print_line, daemon=True).start()
+        return printed
