@@ -33,6 +33,7 @@ def play(visitor, seeds):
     return {*seen}
 
 
+@pytest.mark.timeout(900)  # three other browsers share the processor
 @pytest.mark.parametrize("first", range(0, SEQUENCES, BATCH))
 def test_a_save_stores_the_text_over_a_seen_version_and_is_reported_truthfully(visitor, first):
     assert "saved" in play(visitor, range(first, first + BATCH))

@@ -217,6 +217,7 @@ def selector(arguments):
 
 
 @pytest.mark.tier("release")
+@pytest.mark.timeout(900)  # it collects all tests three times
 def test_each_test_of_the_project_runs_in_exactly_one_tier():
     parts = [*release.current_parts().values()]
     files = files_of(collect_tier("soak", "tests", "chaos"))
