@@ -79,9 +79,11 @@ def parts_of(version: str, shared: Collection[str], exclusive: Collection[str]) 
         return {f"{group}/{it}": pytest_part("release", *options, *found[it]) for it in found}
 
     in_parallel = "-n", "4", "--dist=loadfile", "--durations=20"
+    of_chaos = {file for file in shared if file.startswith("chaos/")}
     return {
         **campaigns(first_seed(version)),
-        **suites("suites", shared, "-m", "not exclusive", *in_parallel),
+        **suites("suites", of_chaos, "-m", "not exclusive"),  # concurrent runs starve each other
+        **suites("suites", {*shared} - of_chaos, "-m", "not exclusive", *in_parallel),
         **suites("suites-exclusive", exclusive, "-m", "exclusive"),
         "suites-last-client": pytest_part("release", "-n", "4", "--durations=6", *last_client),
         "platforms": Part(["make", "platforms"]),
