@@ -6,6 +6,7 @@ import pytest
 
 from kvraft.api.native.locks import LockService
 from kvraft_chaos.checkers.linearizability import KeyReport
+from kvraft_chaos.checkers.user_histories import ARGUMENTS, unread_fields
 from kvraft_chaos.checkers.verdict import Verdict
 from kvraft_chaos.workloads.catalogue import WORKLOADS
 from kvraft_chaos.workloads.locks import Lock
@@ -187,3 +188,10 @@ def test_an_unknown_workload_is_named(arguments, words, capsys):
     with pytest.raises(SystemExit, match="2"):
         main(arguments)
     assert words in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("workload", ["register", "bank", "lock"])
+def test_verify_knows_every_field_that_a_workload_records(workload, seen):
+    run_seed(SEED, workload=workload, plan=[])
+
+    assert unread_fields(seen[0].recorder.events, ARGUMENTS) == []
