@@ -2,7 +2,7 @@
 
 import errno
 import os
-import select
+import select  # Windows has no `poll`, so `stream_choice` selects grpcio there.
 import socket
 from collections.abc import Callable, Sequence
 from itertools import cycle
@@ -151,13 +151,13 @@ class _Attempts:
 
     def begin(self, new_link: Callable[[], Link]) -> None:
         try:
-            self.links[new_link()] = select.POLLOUT
+            self.links[new_link()] = select.POLLOUT  # type: ignore[attr-defined, unused-ignore]
         except OSError as error:
             self.error = error
 
     def advance(self) -> Link | None:
         """Wait briefly for the servers. Remove and return a link whose server has greeted it."""
-        poller = select.poll()
+        poller = select.poll()  # type: ignore[attr-defined, unused-ignore]
         for link, events in self.links.items():
             poller.register(link.descriptor, events)
         # Take the time before the wait, so that a stall of this process expires no attempt.
@@ -170,7 +170,7 @@ class _Attempts:
                     del self.links[link]
                     return link
                 else:
-                    self.links[link] = select.POLLIN | select.POLLOUT * bool(link.unsent)
+                    self.links[link] = select.POLLIN | select.POLLOUT * bool(link.unsent)  # type: ignore[attr-defined, unused-ignore]
             except (OSError, CallFailed) as error:
                 self.error = error
                 del self.links[link]

@@ -1,7 +1,7 @@
 """Opens the sockets of a connection's pipelines, and checks that they reach the right cluster."""
 
 import random
-import select
+import select  # Windows has no `poll`, so `stream_choice` selects grpcio there.
 import socket
 from collections.abc import Callable
 from functools import partial
@@ -78,7 +78,7 @@ def _cluster_of(link: Link, is_cancelled: Callable[[], bool]) -> int:
     """Return the cluster ID of a new link's node, or 0 if it refuses the status request."""
     answers: list[Any] = []
     asked: list[int] = []
-    poller, begun_at, due_s = select.poll(), boot_time(), 0.0
+    poller, begun_at, due_s = select.poll(), boot_time(), 0.0  # type: ignore[attr-defined, unused-ignore]
     while not answers:
         if (waited_s := boot_time() - begun_at) > SLOW_CONNECT_S or is_cancelled():
             raise CallFailed(grpc.StatusCode.UNAVAILABLE, "a new connection got no response")
@@ -86,7 +86,7 @@ def _cluster_of(link: Link, is_cancelled: Callable[[], bool]) -> int:
             asked.append(link.http2.ask_status(cluster_pb2.StatusRequest(), answers.append))
             due_s = 2 * waited_s + STATUS_DUE_S
         link.flush()
-        poller.register(link.descriptor, select.POLLIN | select.POLLOUT * bool(link.unsent))
+        poller.register(link.descriptor, select.POLLIN | select.POLLOUT * bool(link.unsent))  # type: ignore[attr-defined, unused-ignore]
         poller.poll(1_000 * STATUS_DUE_S)
         link.receive()
     for each in asked:

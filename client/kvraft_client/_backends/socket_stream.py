@@ -11,7 +11,7 @@ call has been sent on the stream then, so no other thread's outcome depends on t
 """
 
 import os
-import select
+import select  # Windows has no `poll`, so `stream_choice` selects grpcio there.
 import socket
 import threading
 from collections.abc import Callable
@@ -198,9 +198,9 @@ class SocketStream(PipelineStream):
 
     def _read_inline(self, call: PipelinedCall, mailbox: Mailbox[Any], until: float) -> None:
         assert self._link is not None, "inline I/O needs a connected stream"
-        poller, wakeup = select.poll(), self._wakeup_descriptor
-        poller.register(self._link.descriptor, select.POLLIN)
-        poller.register(wakeup, select.POLLIN)
+        poller, wakeup = select.poll(), self._wakeup_descriptor  # type: ignore[attr-defined, unused-ignore]
+        poller.register(self._link.descriptor, select.POLLIN)  # type: ignore[attr-defined, unused-ignore]
+        poller.register(wakeup, select.POLLIN)  # type: ignore[attr-defined, unused-ignore]
         while not mailbox and self._reader is call and (left_s := until - boot_time()) > 0:
             for descriptor, _ in poller.poll(1_000 * left_s):
                 if descriptor == wakeup:
@@ -285,8 +285,8 @@ class SocketStream(PipelineStream):
         return link
 
     def _serve(self, link: Link) -> None:
-        poller, wakeup = select.poll(), self._wakeup_pair[0]
-        poller.register(wakeup, select.POLLIN)
+        poller, wakeup = select.poll(), self._wakeup_pair[0]  # type: ignore[attr-defined, unused-ignore]
+        poller.register(wakeup, select.POLLIN)  # type: ignore[attr-defined, unused-ignore]
         ready: dict[int, int] = {}
         polled_at = boot_time()
         while True:
@@ -348,7 +348,7 @@ class SocketStream(PipelineStream):
 
     def _plan_wait(self, link: Link) -> tuple[int, float]:
         """Decide whether this thread reads the socket. Needs the stream's lock."""
-        now, writes = boot_time(), select.POLLOUT * bool(link.unsent)
+        now, writes = boot_time(), select.POLLOUT * bool(link.unsent)  # type: ignore[attr-defined, unused-ignore]
         is_needed = self._reader is None and (self._window.expects_replies or bool(self._statuses))
         self._thread_reads = (
             is_needed or now >= self._inline_until or self._asked_at > link.contact_at
@@ -357,8 +357,8 @@ class SocketStream(PipelineStream):
             return writes, self._inline_until - now
         self._end_inline_read()
         if max(self._held_at, self._pinged_at) > link.contact_at:
-            return select.POLLIN | writes, OVERDUE_S
-        return select.POLLIN | writes, link.contact_at + KEEPALIVE_MS / 1_000 - now
+            return select.POLLIN | writes, OVERDUE_S  # type: ignore[attr-defined, unused-ignore]
+        return select.POLLIN | writes, link.contact_at + KEEPALIVE_MS / 1_000 - now  # type: ignore[attr-defined, unused-ignore]
 
     def _end_inline_read(self) -> None:
         if self._reader is not None:

@@ -112,7 +112,7 @@ class SupervisedCommand:
         if self._is_over.is_set():
             return
         self.was_stopped = True
-        renewals.stop()  # their retries would take the processor from the search for descendants
+        renewals.stop()  # their retries would compete with the scan of /proc for processor time
         kill_at = min(self._now() + self._grace_s, self._lease.deadline)
         why = "was not renewed in time" if self._held.held else "was lost"
         printed = self._report(f"{why}: stopping the command")
