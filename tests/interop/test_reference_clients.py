@@ -9,7 +9,7 @@ import socket
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager
 from queue import SimpleQueue
 from uuid import uuid4
 
@@ -38,6 +38,8 @@ from tests.support.manual.reader import COMMAND, section
 # The first test of a client downloads and compiles it.
 pytestmark = [pytest.mark.tier("slow"), pytest.mark.timeout(900)]
 
+GOAWAY = bytes.fromhex("000008 07 00 00000000 00000000 00000000")
+"""The HTTP/2 frame that closes a connection, and says that no pending request was processed."""
 CONTROL_FRAMES_BYTES = 60
 """Pings and window updates are shorter than this, and responses are longer."""
 
@@ -121,6 +123,17 @@ class OtherCluster(grpc.GenericRpcHandler):
 
     def __init__(self):
         self.methods, self.may_answer = SimpleQueue(), threading.Event()
+
+    @contextmanager
+    def serving(self):
+        server = grpc.server(ThreadPoolExecutor(), [self])
+        endpoint = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
+        server.start()
+        try:
+            yield endpoint
+        finally:
+            self.may_answer.set()
+            server.stop(0).wait()
 
     def service(self, handler_call_details):
         self.methods.put(handler_call_details.method.rpartition("/")[2])
@@ -590,13 +603,33 @@ def test_the_client_stops_when_the_cluster_changes(client, relay, tmp_path, key)
         assert kv.get(key) is None
 
 
+def test_grpc_repeats_no_write_on_an_unchecked_connection(client, relay, key):
+    """gRPC itself repeats a request that a proxy has declined as it closes the connection."""
+    other, seen, declined = OtherCluster(), [], []
+    other.may_answer.set()
+
+    def decline_the_write(data):
+        if seen and not declined and len(data) > CONTROL_FRAMES_BYTES:
+            declined.append(data)
+            return GOAWAY
+        if key in data:
+            seen.append(data)
+        return data
+
+    with other.serving() as endpoint:
+        relay.offer(endpoint)
+        relay.mangle = decline_the_write
+        write = client.start(increment(key))
+
+        assert other.methods.get(timeout=LIMIT_S) == "Status"
+        assert write.error().reason == "CLUSTER_CHANGED"
+        assert other.methods.empty()
+
+
 def test_no_write_overtakes_the_check_of_a_new_connection(client, relay, key):
     """Another cluster can have a session with the same ID, and would apply the write."""
     other = OtherCluster()
-    server = grpc.server(ThreadPoolExecutor(), [other])
-    endpoint = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
-    server.start()
-    try:
+    with other.serving() as endpoint:
         relay.lead_to(endpoint)
         read = client.start(GetRequest(key=key))
         methods = [other.methods.get(timeout=LIMIT_S)]
@@ -604,9 +637,6 @@ def test_no_write_overtakes_the_check_of_a_new_connection(client, relay, key):
         methods.append(other.methods.get(timeout=LIMIT_S))
         other.may_answer.set()
         errors = read.error(), write.error()
-    finally:
-        other.may_answer.set()
-        server.stop(0).wait()
 
     assert methods == ["Status", "Status"]
     assert [(each.reason, each.is_unknown) for each in errors] == [("CLUSTER_CHANGED", False)] * 2

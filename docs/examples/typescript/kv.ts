@@ -342,7 +342,7 @@ export class Client {
       try {
         attempt.channel = await (node.verified ? node.channel : this.#await(attempt, 0, unless(attempt.signal, node.channel)));
         // A write is sent only to a node that has responded.
-        if (!node.verified || attempt.channel.getChannel().getConnectivityState(false) !== grpc.connectivityState.READY) {
+        while (!node.verified || attempt.channel.getChannel().getConnectivityState(false) !== grpc.connectivityState.READY) {
           node.verified = false; // a new connection may lead to another cluster, so concurrent calls must check it too
           await this.#invoke(attempt, ClusterService.method.status, {});
           node.verified = true;
@@ -488,6 +488,7 @@ export class Client {
       ...(tls && { "grpc.ssl_target_name_override": isIP(name) ? "kvraft" : name }), // Node.js refuses to send an IP address
       "grpc.use_local_subchannel_pool": 1, // behind a load balancer, only a new connection reaches another node
       "grpc.enable_http_proxy": 0,
+      "grpc.enable_retries": 0, // gRPC would repeat a declined write on a new connection, which may lead to another cluster
       "grpc.keepalive_time_ms": PING_MS,
       "grpc.keepalive_timeout_ms": PING_MS,
       "grpc.keepalive_permit_without_calls": 1,

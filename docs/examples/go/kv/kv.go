@@ -450,8 +450,7 @@ func (c *Client) retry(ctx context.Context, l *lane, try func(*attempt) error) (
 		}
 		a.node = n
 		a.ctx, a.cancel = context.WithCancel(ctx)
-		if n.GetState() != connectivity.Ready || !n.verified.Load() { // a write is sent only to a node that has responded
-			n.verified.Store(false) // a new connection may lead to another cluster, so concurrent calls must check it too
+		if !n.verified.Load() { // a write is sent only to a node that has responded with the known cluster ID
 			err = c.invoke(a, pb.ClusterService_Status_FullMethodName, &pb.StatusRequest{}, &pb.StatusResponse{})
 			n.verified.CompareAndSwap(false, err == nil)
 		}
@@ -590,6 +589,10 @@ func (n *node) isSilent() bool {
 func (c *Client) connect(l *lane) (_ *node, err error) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+	if n := l.node; n != nil && n.verified.Load() && n.GetState() != connectivity.Ready { // its only connection has ended
+		l.node = nil
+		n.left()
+	}
 	if l.node == nil {
 		l.turn++
 		if l.node, err = c.dial(l, l.turn); err != nil {
@@ -602,14 +605,20 @@ func (c *Client) connect(l *lane) (_ *node, err error) {
 
 func (c *Client) dial(l *lane, turn int) (*node, error) {
 	endpoint, round := c.config.Endpoints[turn%len(c.config.Endpoints)], turn/len(c.config.Endpoints)
+	var hasConnected atomic.Bool
 	dialer := func(ctx context.Context, _ string) (net.Conn, error) {
+		if hasConnected.Load() { // gRPC would send pending writes on a second connection, which may lead to another cluster
+			return nil, errors.New("the connection has ended")
+		}
 		host, port, _ := net.SplitHostPort(endpoint)
 		addresses, err := net.DefaultResolver.LookupHost(ctx, host)
 		if err != nil {
 			return nil, err
 		}
 		slices.Sort(addresses)
-		return new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(addresses[round%len(addresses)], port))
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", net.JoinHostPort(addresses[round%len(addresses)], port))
+		hasConnected.Store(err == nil)
+		return conn, err
 	}
 	security := insecure.NewCredentials()
 	if c.config.TLS != nil {
