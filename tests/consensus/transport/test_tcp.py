@@ -199,6 +199,7 @@ async def test_a_silent_cut_keeps_the_other_direction_talking(relayed):
     b = make("b", addresses)
     async with running(a, b):
         await a.saw.until_up("b")
+        await b.saw.until_up("a")
         relay.silent.add(str(addresses["b"]))
         assert a.transport.send("b", b"lost", bulk=False), "nothing tells a yet"
         assert b.transport.send("a", b"heard", bulk=False)
